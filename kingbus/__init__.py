@@ -10,6 +10,6 @@ else:
         """Find `__version__` on first use: most commands do not need it."""
         if name != "__version__":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from kingbus.version import of_program
+        from kingbus.version import program_version
 
-        return of_program()
+        return program_version()

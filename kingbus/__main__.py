@@ -16,7 +16,7 @@ from contextlib import suppress
 
 _M_ARENA_MAX = -8
 """The parameter of mallopt(3) that limits the number of heaps (arenas)."""
-_OBJECTS_PER_COLLECTION = 100_000
+_CLI_GC_THRESHOLD = 100_000
 """The garbage collector's threshold for commands that run no node. It is high because their start
 is mostly imports, and their start time matters during a failover.
 """
@@ -27,7 +27,7 @@ def _exit_on_signal(_number: int, _frame: object) -> None:
     os._exit(0)
 
 
-def _share_heap() -> None:
+def _use_single_malloc_arena() -> None:
     """Keep glibc from giving each thread its own heap, whose free memory other threads cannot use.
 
     With GTID sets of 100,000 intervals that was 40 MB of a node's memory.
@@ -45,10 +45,10 @@ def main() -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, _exit_on_signal)
         gc.disable()
-        _share_heap()
+        _use_single_malloc_arena()
         import trio  # noqa: F401 - before httpcore, or the webhook would have none
     else:
-        gc.set_threshold(_OBJECTS_PER_COLLECTION)
+        gc.set_threshold(_CLI_GC_THRESHOLD)
     from kingbus.cli.main import main as command
 
     command()

@@ -8,16 +8,16 @@ import math
 
 import trio
 
-__all__ = ["next_beat"]
+__all__ = ["next_aligned_time"]
 
-_ROUNDING = 1e-3
+_PERIOD_TOLERANCE = 1e-3
 """A time within this fraction of a period before an aligned wake-up counts as that wake-up, so that
 a pause is never zero.
 """
 
 
-def next_beat(seconds: float) -> float:
+def next_aligned_time(seconds: float) -> float:
     """Return the next multiple of `seconds` on trio's clock. Polling tasks that sleep until such
     times wake up together, which saves CPU.
     """
-    return (math.floor(trio.current_time() / seconds + _ROUNDING) + 1) * seconds
+    return (math.floor(trio.current_time() / seconds + _PERIOD_TOLERANCE) + 1) * seconds

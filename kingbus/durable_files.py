@@ -39,7 +39,7 @@ def make_directory(path: Path, *, mode: int = 0o750) -> None:
         sync_directory(each.parent)
 
 
-def without_others(path: str, flags: int) -> int:
+def open_with_mode_0640(path: str, flags: int) -> int:
     """Open a file so that a new file gets mode 0640, like a server's binary logs.
 
     Pass this function to `open` as its `opener`.

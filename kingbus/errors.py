@@ -13,7 +13,7 @@ EXPLANATION_CHARACTERS_MAX = 8192
 """The length at which an error's message is cut, since some quote a long GTID set or reply."""
 
 
-REPLACE_MEMBER = (
+REPLACE_MEMBER_ADVICE = (
     "run `kingbus member replace NAME` at another member. Only if that succeeds, start this node "
     "on an empty data directory: otherwise the majority may need this one"
 )
@@ -35,9 +35,9 @@ class KingbusError(Exception):
     def explain(self) -> str:
         """Return the message and the hint on one line, with control characters escaped."""
         # Import this here, so that the Raft library can be used without the rest of kingbus.
-        from kingbus.texts import plain
+        from kingbus.texts import escape_and_truncate
 
-        message = plain(str(self), EXPLANATION_CHARACTERS_MAX)
+        message = escape_and_truncate(str(self), EXPLANATION_CHARACTERS_MAX)
         return f"{message} ({self.hint})" if self.hint else message
 
 

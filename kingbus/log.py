@@ -18,11 +18,11 @@ from typing import Any, cast
 
 import structlog
 
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 # These are the values of `log-level`. `fatal` is accepted because the earlier Go implementation had
 # it.
-LEVELS = {
+LOG_LEVELS = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
     "warn": logging.WARNING,
@@ -30,12 +30,12 @@ LEVELS = {
     "fatal": logging.CRITICAL,
 }
 _SECRET_WORDS = ("password", "passwd", "secret", "token", "private_key", "authorization")
-LINES_MAX = 1000
+REPEATS_PER_MINUTE_MAX = 1000
 """The most lines with the same text that are logged per minute. After a failure, this many replicas
 may reconnect at once.
 """
-_MINUTE = 60.0
-_KINDS_MAX = 1000
+_REPEAT_WINDOW_SECONDS = 60.0
+_TRACKED_MESSAGES_MAX = 1000
 # Logged values are cut at this length, so that a long GTID set cannot flood the log.
 _LINE_CHARACTERS_MAX = 8192
 
@@ -52,19 +52,19 @@ def drop_secrets(
 ) -> MutableMapping[str, Any]:
     """Hide every value whose name suggests a password, also in nested dicts, in a log event."""
     for key, found in list(event.items()):
-        if _is_secret(key):
+        if _is_secret_field(key):
             event[key] = "***"
         elif isinstance(found, dict):
             event[key] = drop_secrets(_logger, _method, dict(found))
     return event
 
 
-def _is_secret(key: str) -> bool:
+def _is_secret_field(key: str) -> bool:
     name = str(key).lower().replace("-", "_")
     return any(word in name for word in _SECRET_WORDS) and not name.endswith("_file")
 
 
-def _shorten(
+def _truncate_long_values(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     for key, found in event.items():
@@ -87,14 +87,14 @@ class _RepeatLimiter:
     ) -> MutableMapping[str, Any]:
         key, now = (event.get("layer"), event.get("event")), time.monotonic()
         since, count = self._said.get(key, (now, 0))
-        if now - since >= _MINUTE:
-            if count > LINES_MAX:
-                event["left_out"] = count - LINES_MAX
+        if now - since >= _REPEAT_WINDOW_SECONDS:
+            if count > REPEATS_PER_MINUTE_MAX:
+                event["left_out"] = count - REPEATS_PER_MINUTE_MAX
             since, count = now, 0
-        if len(self._said) >= _KINDS_MAX:
+        if len(self._said) >= _TRACKED_MESSAGES_MAX:
             self._said.clear()
         self._said[key] = since, count + 1
-        if count >= LINES_MAX:
+        if count >= REPEATS_PER_MINUTE_MAX:
             raise structlog.DropEvent
         return event
 
@@ -110,24 +110,24 @@ def _escape_control_characters(
             continue
         text = str(found)
         if not text.isprintable():
-            event[key] = plain(text, 10 * len(text), keep="\n")
+            event[key] = escape_and_truncate(text, 10 * len(text), keep="\n")
     return event
 
 
-_SHARED: list[structlog.typing.Processor] = [
+_SHARED_LOG_PROCESSORS: list[structlog.typing.Processor] = [
     structlog.contextvars.merge_contextvars,
     structlog.stdlib.add_log_level,
     structlog.processors.TimeStamper(fmt="iso", utc=True),
     drop_secrets,
-    _shorten,
+    _truncate_long_values,
     structlog.processors.format_exc_info,
     _escape_control_characters,
 ]
 
 
-def _formatter() -> logging.Formatter:
+def _build_log_formatter() -> logging.Formatter:
     return structlog.stdlib.ProcessorFormatter(
-        foreign_pre_chain=_SHARED,
+        foreign_pre_chain=_SHARED_LOG_PROCESSORS,
         processors=[
             structlog.stdlib.ProcessorFormatter.remove_processors_meta,
             structlog.processors.LogfmtRenderer(
@@ -140,7 +140,7 @@ def _formatter() -> logging.Formatter:
 def configure(*, level: str = "info", directory: Path | None = None) -> None:
     """Log to stderr, or to `directory/kingbus.log`, which is reopened after a rotation.
 
-    `level` is one of `LEVELS`. Raises OSError if the file cannot be opened.
+    `level` is one of `LOG_LEVELS`. Raises OSError if the file cannot be opened.
     """
     handler: logging.Handler
     if directory is None:
@@ -148,19 +148,19 @@ def configure(*, level: str = "info", directory: Path | None = None) -> None:
     else:
         directory.mkdir(parents=True, exist_ok=True)
         handler = WatchedFileHandler(directory / "kingbus.log", encoding="utf-8")
-    handler.setFormatter(_formatter())
+    handler.setFormatter(_build_log_formatter())
     root = logging.getLogger()
     for old in list(root.handlers):
         root.removeHandler(old)
         old.close()
     root.addHandler(handler)
-    root.setLevel(LEVELS[level])
+    root.setLevel(LOG_LEVELS[level])
     # Many audit lines are recorded nowhere else, so they are logged at every level.
-    logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LEVELS[level]))
+    logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LOG_LEVELS[level]))
     # Log only warnings of these libraries. At info level they log every request or connection, for
     # which kingbus has its own lines.
     for noisy in ("httpx", "httpcore", "asyncio"):
-        logging.getLogger(noisy).setLevel(max(logging.WARNING, LEVELS[level]))
+        logging.getLogger(noisy).setLevel(max(logging.WARNING, LOG_LEVELS[level]))
 
 
 def _configure_structlog() -> None:
@@ -168,7 +168,7 @@ def _configure_structlog() -> None:
         processors=[
             structlog.stdlib.filter_by_level,
             _RepeatLimiter(),
-            *_SHARED,
+            *_SHARED_LOG_PROCESSORS,
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
         ],
         logger_factory=structlog.stdlib.LoggerFactory(),

@@ -17,11 +17,11 @@ ProcessCollector(registry=REGISTRY)
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
-def _counter(name: str, text: str, labels: tuple[str, ...] = ()) -> Counter:
+def _register_counter(name: str, text: str, labels: tuple[str, ...] = ()) -> Counter:
     return Counter(name, text, labels, registry=REGISTRY)
 
 
-class Tally(Counter):
+class LockFreeCounter(Counter):
     """A cheap counter for the data path. Code on the event loop adds to `total` without a lock."""
 
     total = 0
@@ -34,24 +34,26 @@ class Tally(Counter):
         return super().collect()
 
 
-def _tally(name: str, text: str) -> Tally:
-    return Tally(name, text, registry=REGISTRY)
+def _register_lock_free_counter(name: str, text: str) -> LockFreeCounter:
+    return LockFreeCounter(name, text, registry=REGISTRY)
 
 
-def _gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge:
+def _register_gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge:
     return Gauge(name, text, labels, registry=REGISTRY)
 
 
 # These metrics describe the node as a whole.
-BUILD_INFO = _gauge("kingbus_build_info", "1, labelled with the program's version.", ("version",))
-READY = _gauge("kingbus_ready", "1 while /ready answers 200.")
+BUILD_INFO = _register_gauge(
+    "kingbus_build_info", "1, labelled with the program's version.", ("version",)
+)
+READY = _register_gauge("kingbus_ready", "1 while /ready answers 200.")
 
-PROBLEM = _gauge(
+PROBLEM = _register_gauge(
     "kingbus_problem",
     "How many members, sources or replicas of the cluster have a problem, as this node sees it.",
     ("code", "severity"),
 )
-SITE_ANSWER = _gauge(
+SITE_ANSWER = _register_gauge(
     "kingbus_site_answer",
     "The status's answer to the `question` primary, commits, successor or guards: 0 ok, 1 warning, "
     "2 degraded, 3 down; -1 if the leader does not answer or the channel is only a relay. "
@@ -65,141 +67,143 @@ LOOP_TURN_SECONDS = Histogram(
     buckets=(0.01, 0.02, 0.03, 0.04, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1),
     registry=REGISTRY,
 )
-LOOP_TURN_LONGEST_SECONDS = _gauge(
+LOOP_TURN_LONGEST_SECONDS = _register_gauge(
     "kingbus_loop_turn_longest_seconds", "The longest turn of the event loop since the start."
 )
 
 # These metrics describe the receiver, which reads binlogs from the source and runs only on the
 # leader.
-RECEIVER_EVENTS = _counter("kingbus_receiver_events_total", "Events read from the source.")
-RECEIVER_BYTES = _counter("kingbus_receiver_bytes_total", "Bytes read from the source.")
-RECEIVER_BATCHES = _counter("kingbus_receiver_batches_total", "Batches proposed.")
-RECEIVER_SESSIONS = _counter("kingbus_receiver_sessions_total", "Sessions begun.")
-RECEIVER_CHECKSUM_MISMATCHES = _counter(
+RECEIVER_EVENTS = _register_counter("kingbus_receiver_events_total", "Events read from the source.")
+RECEIVER_BYTES = _register_counter("kingbus_receiver_bytes_total", "Bytes read from the source.")
+RECEIVER_BATCHES = _register_counter("kingbus_receiver_batches_total", "Batches proposed.")
+RECEIVER_SESSIONS = _register_counter("kingbus_receiver_sessions_total", "Sessions begun.")
+RECEIVER_CHECKSUM_MISMATCHES = _register_counter(
     "kingbus_receiver_checksum_mismatches_total", "Events whose CRC32 was wrong on arrival."
 )
-RECEIVER_OPEN_TRANSACTION_BYTES = _gauge(
+RECEIVER_OPEN_TRANSACTION_BYTES = _register_gauge(
     "kingbus_receiver_open_transaction_bytes", "Bytes of the transaction still arriving."
 )
-RECEIVER_STATUS = _gauge(
+RECEIVER_STATUS = _register_gauge(
     "kingbus_receiver_status",
     "1 for the state that the receiver is in, 0 for the others.",
     ("status",),
 )
 RECEIVER_STATES = ("stopped", "connecting", "running", "error")
-RECEIVER_LAST_EVENT_TIME = _gauge(
+RECEIVER_LAST_EVENT_TIME = _register_gauge(
     "kingbus_receiver_last_event_timestamp_seconds", "Timestamp of the newest event read."
 )
-SOURCE_PROMOTION_TIME = _gauge(
+SOURCE_PROMOTION_TIME = _register_gauge(
     "kingbus_source_promotion_timestamp_seconds",
     "When the last promotion ended; `by` is guard or operator.",
     ("channel", "by"),
 )
-SOURCE_LAG_SECONDS = _gauge(
+SOURCE_LAG_SECONDS = _register_gauge(
     "kingbus_source_lag_seconds",
     "How far the relay is behind a channel's source. Only on the leader, while the receiver runs.",
     ("channel",),
 )
-RECEIVER_SEMI_SYNC_ACTIVE = _gauge(
+RECEIVER_SEMI_SYNC_ACTIVE = _register_gauge(
     "kingbus_receiver_semi_sync_active",
     "1 while the source uses semi-sync, so that committed transactions are acknowledged.",
 )
-RECEIVER_SPARE_CONNECTIONS = _gauge(
+RECEIVER_SPARE_CONNECTIONS = _register_gauge(
     "kingbus_receiver_spare_connections",
     "Spare connections of this node at the source; with semi-sync, a voter keeps two.",
 )
-RECEIVER_SEMI_SYNC_ASKED = _counter(
+RECEIVER_SEMI_SYNC_ASKED = _register_counter(
     "kingbus_receiver_semi_sync_asked_total",
     "Transactions for which the source asked for an acknowledgement.",
 )
-RECEIVER_SEMI_SYNC_ACKS = _counter(
+RECEIVER_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_receiver_semi_sync_acks_total",
     "Acknowledgements sent to the source; each covers everything before it.",
 )
 
 # These metrics describe the receivers of named channels. The default channel uses the metrics
 # above.
-CHANNEL_RECEIVER_STATUS = _gauge(
+CHANNEL_RECEIVER_STATUS = _register_gauge(
     "kingbus_channel_receiver_status",
     "1 for the state that the receiver of a named channel is in, 0 for the others.",
     ("channel", "status"),
 )
-CHANNEL_RECEIVER_EVENTS = _counter(
+CHANNEL_RECEIVER_EVENTS = _register_counter(
     "kingbus_channel_receiver_events_total",
     "Events read from the source of a named channel.",
     ("channel",),
 )
-CHANNEL_RECEIVER_BYTES = _counter(
+CHANNEL_RECEIVER_BYTES = _register_counter(
     "kingbus_channel_receiver_bytes_total",
     "Bytes read from the source of a named channel.",
     ("channel",),
 )
-CHANNEL_RECEIVER_BATCHES = _counter(
+CHANNEL_RECEIVER_BATCHES = _register_counter(
     "kingbus_channel_receiver_batches_total", "Batches of a named channel proposed.", ("channel",)
 )
-CHANNEL_RECEIVER_SESSIONS = _counter(
+CHANNEL_RECEIVER_SESSIONS = _register_counter(
     "kingbus_channel_receiver_sessions_total", "Sessions of a named channel begun.", ("channel",)
 )
-CHANNEL_RECEIVER_CHECKSUM_MISMATCHES = _counter(
+CHANNEL_RECEIVER_CHECKSUM_MISMATCHES = _register_counter(
     "kingbus_channel_receiver_checksum_mismatches_total",
     "Events of a named channel whose CRC32 was wrong on arrival.",
     ("channel",),
 )
-CHANNEL_RECEIVER_OPEN_TRANSACTION_BYTES = _gauge(
+CHANNEL_RECEIVER_OPEN_TRANSACTION_BYTES = _register_gauge(
     "kingbus_channel_receiver_open_transaction_bytes",
     "Bytes of the transaction of a named channel that is still arriving.",
     ("channel",),
 )
-CHANNEL_RECEIVER_LAST_EVENT_TIME = _gauge(
+CHANNEL_RECEIVER_LAST_EVENT_TIME = _register_gauge(
     "kingbus_channel_receiver_last_event_timestamp_seconds",
     "Timestamp of the newest event of a named channel read.",
     ("channel",),
 )
-CHANNEL_RECEIVER_SPARE_CONNECTIONS = _gauge(
+CHANNEL_RECEIVER_SPARE_CONNECTIONS = _register_gauge(
     "kingbus_channel_receiver_spare_connections",
     "Spare connections of this node at the source of a named channel.",
     ("channel",),
 )
-CHANNEL_RECEIVER_SEMI_SYNC_ACTIVE = _gauge(
+CHANNEL_RECEIVER_SEMI_SYNC_ACTIVE = _register_gauge(
     "kingbus_channel_receiver_semi_sync_active",
     "1 while the source of a named channel uses semi-sync.",
     ("channel",),
 )
 
-CHANNEL_RECEIVER_SEMI_SYNC_ASKED = _counter(
+CHANNEL_RECEIVER_SEMI_SYNC_ASKED = _register_counter(
     "kingbus_channel_receiver_semi_sync_asked_total",
     "Transactions for which the source of a named channel asked for an acknowledgement.",
     ("channel",),
 )
-CHANNEL_RECEIVER_SEMI_SYNC_ACKS = _counter(
+CHANNEL_RECEIVER_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_channel_receiver_semi_sync_acks_total",
     "Acknowledgements sent to the source of a named channel.",
     ("channel",),
 )
 
 # These metrics describe this node's Raft state.
-RAFT_TERM = _gauge("kingbus_raft_term", "Current term.")
-RAFT_IS_LEADER = _gauge("kingbus_raft_is_leader", "1 on the leader.")
-RAFT_HAS_LEADER = _gauge("kingbus_raft_has_leader", "1 while a leader is known.")
-RAFT_COMMITTED_INDEX = _gauge("kingbus_raft_committed_index", "Last committed log index.")
-RAFT_APPLIED_INDEX = _gauge("kingbus_raft_applied_index", "Last applied log index.")
-RAFT_UNCOMMITTED_BYTES = _gauge(
+RAFT_TERM = _register_gauge("kingbus_raft_term", "Current term.")
+RAFT_IS_LEADER = _register_gauge("kingbus_raft_is_leader", "1 on the leader.")
+RAFT_HAS_LEADER = _register_gauge("kingbus_raft_has_leader", "1 while a leader is known.")
+RAFT_COMMITTED_INDEX = _register_gauge("kingbus_raft_committed_index", "Last committed log index.")
+RAFT_APPLIED_INDEX = _register_gauge("kingbus_raft_applied_index", "Last applied log index.")
+RAFT_UNCOMMITTED_BYTES = _register_gauge(
     "kingbus_raft_uncommitted_bytes", "Bytes proposed and not committed yet."
 )
-RAFT_PROPOSALS_DROPPED = _counter(
+RAFT_PROPOSALS_DROPPED = _register_counter(
     "kingbus_raft_proposals_dropped_total",
     "Proposals refused because too much was uncommitted or there was no leader.",
 )
-COMMIT_PATH = _counter(
+COMMIT_PATH = _register_counter(
     "kingbus_commit_path_total",
     "How often each step of a commit took the steady path, and how often the general one.",
     ("step", "path"),
 )
 
 # These metrics describe the log's segment files and the database.
-STORAGE_BYTES = _gauge("kingbus_storage_bytes", "Bytes held by log segments.")
-STORAGE_RESERVE_BYTES = _gauge("kingbus_storage_reserve_bytes", "Configured reserve-data-size.")
-STORAGE_DISK_FULL = _gauge(
+STORAGE_BYTES = _register_gauge("kingbus_storage_bytes", "Bytes held by log segments.")
+STORAGE_RESERVE_BYTES = _register_gauge(
+    "kingbus_storage_reserve_bytes", "Configured reserve-data-size."
+)
+STORAGE_DISK_FULL = _register_gauge(
     "kingbus_storage_disk_full", "1 while the disk has no room and this node takes nothing new."
 )
 STORAGE_FSYNC_SECONDS = Histogram(
@@ -209,161 +213,171 @@ STORAGE_FSYNC_SECONDS = Histogram(
     registry=REGISTRY,
 )
 
-STORAGE_INDEX_BYTES = _gauge(
+STORAGE_INDEX_BYTES = _register_gauge(
     "kingbus_storage_index_bytes",
     "Bytes of the reserve used by the index, or set aside for it if that is more.",
 )
 
 # These metrics describe the stored binlog files, and how soon they will be purged.
-BINLOG_FILES = _gauge("kingbus_binlog_files", "Binlog files held.")
-BINLOG_FIRST_FILE = _gauge(
+BINLOG_FILES = _register_gauge("kingbus_binlog_files", "Binlog files held.")
+BINLOG_FIRST_FILE = _register_gauge(
     "kingbus_binlog_first_file", "1, labelled with the oldest file held.", ("file",)
 )
-BINLOG_FIRST_INDEX = _gauge("kingbus_binlog_first_index", "Log index of the oldest file held.")
-BINLOG_OLDEST_FILE_AGE_SECONDS = _gauge(
+BINLOG_FIRST_INDEX = _register_gauge(
+    "kingbus_binlog_first_index", "Log index of the oldest file held."
+)
+BINLOG_OLDEST_FILE_AGE_SECONDS = _register_gauge(
     "kingbus_binlog_oldest_file_age_seconds",
     "How long ago the first part of the oldest file held was received.",
 )
-BINLOG_BYTES_UNTIL_PURGE = _gauge(
+BINLOG_BYTES_UNTIL_PURGE = _register_gauge(
     "kingbus_binlog_bytes_until_purge",
     "Bytes that can still be written before the oldest file is purged.",
 )
-BINLOG_PURGES = _counter(
+BINLOG_PURGES = _register_counter(
     "kingbus_binlog_purges_total", "Purges proposed by this node.", ("reason",)
 )
-REPLICA_BYTES_UNTIL_CUT_OFF = _gauge(
+REPLICA_BYTES_UNTIL_CUT_OFF = _register_gauge(
     "kingbus_replica_bytes_until_cut_off",
     "Bytes that can still be written before a file this replica needs is purged.",
     ("replica",),
 )
-REPLICA_REFUSED = _gauge(
+REPLICA_REFUSED = _register_gauge(
     "kingbus_replica_refused",
     "1 for a replica whose last dump ended with error 1236.",
     ("channel", "replica", "host", "reason"),
 )
-REPLICA_SECONDS_UNTIL_CUT_OFF = _gauge(
+REPLICA_SECONDS_UNTIL_CUT_OFF = _register_gauge(
     "kingbus_replica_seconds_until_cut_off",
     "Seconds until a file this replica needs is purged, at the rate of the last ten minutes. "
     "Missing while nothing is written; 0 only once the file is purged.",
     ("channel", "replica", "host"),
 )
-REPLICA_LAG_SECONDS = _gauge(
+REPLICA_LAG_SECONDS = _register_gauge(
     "kingbus_replica_lag_seconds",
     "Age of the oldest transaction that a replica connected here has not been sent; 0 if none.",
     ("channel", "replica", "host"),
 )
-REPLICA_UNACKNOWLEDGED_BYTES = _gauge(
+REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
     "kingbus_replica_unacknowledged_bytes",
     "Bytes of the log that a semi-sync replica connected here has not acknowledged.",
     ("replica",),
 )
 
-CHANNEL_BINLOG_FILES = _gauge(
+CHANNEL_BINLOG_FILES = _register_gauge(
     "kingbus_channel_binlog_files", "Binlog files of a named channel held.", ("channel",)
 )
-CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF = _gauge(
+CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF = _register_gauge(
     "kingbus_channel_replica_bytes_until_cut_off",
     "kingbus_replica_bytes_until_cut_off for a replica of a named channel.",
     ("channel", "replica"),
 )
-CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _gauge(
+CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
     "kingbus_channel_replica_unacknowledged_bytes",
     "kingbus_replica_unacknowledged_bytes for a replica of a named channel.",
     ("channel", "replica"),
 )
 
 # These metrics describe the binlog data that has been applied from the Raft log.
-RELAY_BYTES = _tally("kingbus_relay_bytes_total", "Bytes of batches applied.")
-UNNOTED_BYTES = _gauge(
+RELAY_BYTES = _register_lock_free_counter("kingbus_relay_bytes_total", "Bytes of batches applied.")
+UNNOTED_BYTES = _register_gauge(
     "kingbus_unnoted_bytes", "Bytes of binlog that have no notes yet, and are slower to read."
 )
 
 # These metrics describe the binlog dumps that are sent to replicas.
-DUMP_CLIENTS = _gauge("kingbus_dump_clients", "Binlog dumps running.")
-DUMP_BYTES = _tally("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
-DUMP_FILE_BYTES = _counter(
+DUMP_CLIENTS = _register_gauge("kingbus_dump_clients", "Binlog dumps running.")
+DUMP_BYTES = _register_lock_free_counter("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
+DUMP_FILE_BYTES = _register_counter(
     "kingbus_dump_file_bytes_total",
     "The part of kingbus_dump_bytes_total sent as it is in the log's files.",
 )
-DUMP_SEMI_SYNC_CLIENTS = _gauge(
+DUMP_SEMI_SYNC_CLIENTS = _register_gauge(
     "kingbus_dump_semi_sync_clients",
     "Semi-sync replicas of all channels.",
 )
-DUMP_SEMI_SYNC_ACKS = _counter(
+DUMP_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_dump_semi_sync_acks_total", "Acknowledgements received from replicas."
 )
-DUMP_REFUSED = _counter("kingbus_dump_refused_total", "Dumps refused with an error packet.")
+DUMP_REFUSED = _register_counter(
+    "kingbus_dump_refused_total", "Dumps refused with an error packet."
+)
 # Keep exporting the metrics of the former dump workers, because alert rules and dashboards may name
 # them.
-_gauge("kingbus_dump_workers", "Always 0: there are no dump workers.")
-_counter("kingbus_dump_worker_ends_total", "Always 0: there are no dump workers.")
-SERVER_CONNECTIONS = _gauge("kingbus_server_connections", "Open replica-facing connections.")
-CONNECTIONS_REFUSED = _counter(
+_register_gauge("kingbus_dump_workers", "Always 0: there are no dump workers.")
+_register_counter("kingbus_dump_worker_ends_total", "Always 0: there are no dump workers.")
+SERVER_CONNECTIONS = _register_gauge(
+    "kingbus_server_connections", "Open replica-facing connections."
+)
+CONNECTIONS_REFUSED = _register_counter(
     "kingbus_connections_refused_total",
     "Connections refused because too many were open.",
     ("port",),
 )
-TLS_REFUSED = _counter(
+TLS_REFUSED = _register_counter(
     "kingbus_tls_refused_total",
     "Connections to the admin API and the metrics that ended without a TLS handshake.",
     ("port",),
 )
-SERVER_LOGIN_FAILURES = _counter("kingbus_server_login_failures_total", "Refused logins.")
-SERVER_LOGINS_DELAYED = _counter(
+SERVER_LOGIN_FAILURES = _register_counter("kingbus_server_login_failures_total", "Refused logins.")
+SERVER_LOGINS_DELAYED = _register_counter(
     "kingbus_server_logins_delayed_total",
     "Logins answered late, because their address failed repeatedly.",
 )
 
 # These metrics describe the connections to other members, by member name or id.
-PEER_RTT_SECONDS = _gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
-PEER_DROPPED = _counter(
+PEER_RTT_SECONDS = _register_gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
+PEER_DROPPED = _register_counter(
     "kingbus_peer_dropped_total",
     "Messages dropped because the queue was full or the connection was lost.",
     ("peer",),
 )
-PEER_CLOCK_DIFFERENCE_SECONDS = _gauge(
+PEER_CLOCK_DIFFERENCE_SECONDS = _register_gauge(
     "kingbus_peer_clock_difference_seconds", "A peer's wall clock minus this node's.", ("peer",)
 )
-PEER_TLS_REQUIRED = _gauge(
+PEER_TLS_REQUIRED = _register_gauge(
     "kingbus_peer_tls_required", "1 if members are let in only with certificates."
 )
-PEER_CONNECTED = _gauge("kingbus_peer_connected", "1 while a peer is connected.", ("peer",))
+PEER_CONNECTED = _register_gauge(
+    "kingbus_peer_connected", "1 while a peer is connected.", ("peer",)
+)
 
 # These metrics describe the archive, which keeps closed binlog files outside the cluster.
-ARCHIVE_FILES_BEHIND = _gauge(
+ARCHIVE_FILES_BEHIND = _register_gauge(
     "kingbus_archive_files_behind", "Closed files held and not archived yet."
 )
-ARCHIVE_LAST_SUCCESS = _gauge(
+ARCHIVE_LAST_SUCCESS = _register_gauge(
     "kingbus_archive_last_success_timestamp_seconds", "When this node last archived a file."
 )
-ARCHIVE_RECOVERABLE_UNTIL = _gauge(
+ARCHIVE_RECOVERABLE_UNTIL = _register_gauge(
     "kingbus_archive_recoverable_until_timestamp_seconds",
     "Time up to which everything is in the archive.",
 )
-ARCHIVE_ERRORS = _counter("kingbus_archive_errors_total", "Failed attempts to use the archive.")
-ARCHIVE_BYTES = _counter("kingbus_archive_bytes_total", "Bytes sent to the archive.")
-ARCHIVE_DELETED_FILES = _counter(
+ARCHIVE_ERRORS = _register_counter(
+    "kingbus_archive_errors_total", "Failed attempts to use the archive."
+)
+ARCHIVE_BYTES = _register_counter("kingbus_archive_bytes_total", "Bytes sent to the archive.")
+ARCHIVE_DELETED_FILES = _register_counter(
     "kingbus_archive_deleted_files_total",
     "Files deleted from the archive because of their age or size.",
 )
-ARCHIVE_READ_BYTES = _counter(
+ARCHIVE_READ_BYTES = _register_counter(
     "kingbus_archive_read_bytes_total", "Bytes of files read from the archive for dumps."
 )
 
 # These metrics describe the certificates that this node presents to clients, peers and sources.
-CERTIFICATE_EXPIRY = _gauge(
+CERTIFICATE_EXPIRY = _register_gauge(
     "kingbus_certificate_expiry_timestamp_seconds",
     "When a certificate in use expires; `file` is empty for one that the cluster renews itself.",
     ("use", "file"),
 )
-CERTIFICATE_PROBLEM = _gauge(
+CERTIFICATE_PROBLEM = _register_gauge(
     "kingbus_certificate_problem",
     "1 while a certificate, or the files that should replace it, cannot be used.",
     ("use", "file"),
 )
 
 # This metric counts the requests to the admin API.
-ADMIN_REQUESTS = _counter(
+ADMIN_REQUESTS = _register_counter(
     "kingbus_admin_requests_total", "Admin requests answered.", ("method", "status")
 )
 
@@ -373,7 +387,7 @@ class ReceiverMetrics:
 
     def __init__(self, channel: str = "") -> None:
         # The series are created now, not on first use, so that a receiver that is ending cannot
-        # recreate the series that `forget_channel` removed.
+        # recreate the series that `remove_channel_metrics` removed.
         self._statuses = {
             each: CHANNEL_RECEIVER_STATUS.labels(channel, each)
             if channel
@@ -438,7 +452,7 @@ class SemiSyncMetrics:
             self._bytes.remove(*self._labels, replica)
 
 
-def forget_channel(channel: str) -> None:
+def remove_channel_metrics(channel: str) -> None:
     """Remove all metrics of a named channel."""
     for metric in (
         CHANNEL_RECEIVER_STATUS,

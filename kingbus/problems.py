@@ -6,25 +6,25 @@ This module is at the top level because every layer reports problems.
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-RESERVE_FULL: Final = "reserve full"
+RESERVE_FULL_TEXT: Final = "reserve full"
 """The error text of a binlog receiver that is paused because `reserve-data-size` is used up."""
-NEXT_LOGIN_FAILS: Final = "the next connection to the source will fail"
+NEXT_LOGIN_FAILS_TEXT: Final = "the next connection to the source will fail"
 """The start of the problem text for a source that refuses new logins while the receiver still
 runs.
 """
-LOGIN_REFUSALS: Final = frozenset({"source-password", "source-privilege", "source-error"})
+LOGIN_REFUSAL_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
 """The problem codes of a refused login at the source. A receiver uses them for nothing else."""
-NO_TAKEOVER: Final = "takeover-unready"
+TAKEOVER_UNREADY_CODE: Final = "takeover-unready"
 """The problem code of a voter that has no spare connections open to a semi-sync source, which it
 needs to take over as leader.
 """
-LOCKOUT: Final = "lockout-risk"
+LOCKOUT_RISK_CODE: Final = "lockout-risk"
 """The problem code of a semi-sync source at which the relay's user may not use the connection that
 is reserved for administrators.
 """
-CHANGE_STARTED: Final = "started; this node cannot record the result after it has left"
+SELF_REMOVAL_AUDIT_TEXT: Final = "started; this node cannot record the result after it has left"
 """The outcome that an audit line records when a node is asked to remove itself."""
-CLOCK_SECONDS_MAX: Final = 5.0
+CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """The tolerated difference between clocks. The source reports its time only in whole seconds."""
 OTHER: Final = "member-warns"
 """The problem code of a member's warning that needs no alert of its own."""

@@ -16,12 +16,12 @@ class _Iovec(ctypes.Structure):
     _fields_ = (("base", ctypes.c_void_p), ("length", ctypes.c_size_t))
 
 
-def memory_file(name: str) -> int:
+def create_memory_file(name: str) -> int:
     """Create a file that exists only in memory, and return its descriptor. Raises OSError."""
     return _raise_on_error(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
 
 
-def read_cached(descriptor: int, buffer: bytearray | memoryview, offset: int) -> int:
+def read_from_page_cache(descriptor: int, buffer: bytearray | memoryview, offset: int) -> int:
     """Read what is in the page cache, without waiting for the disk; returns the number of bytes.
 
     Raises OSError: EAGAIN if nothing is there, EOPNOTSUPP if the file system cannot tell.

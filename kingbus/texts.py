@@ -19,7 +19,7 @@ NAME_CHARACTERS_MAX = 255
 """
 
 
-def plain(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> str:
+def escape_and_truncate(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> str:
     """Cut `text` to `longest` characters, and escape unprintable characters not in `keep`."""
     is_longer = len(text) > longest
     text = text[:longest]
@@ -44,12 +44,12 @@ def counted(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def and_more(number: int) -> str:
+def and_more_suffix(number: int) -> str:
     """Return " and N more" for a list from which `number` items were left out, or "" for none."""
     return f" and {number:,} more" if number > 0 else ""
 
 
-def one_line(text: str) -> str:
+def escape_to_one_line(text: str) -> str:
     """Escape the characters that would break `text` across lines or change its display order."""
     return (
         text
@@ -58,7 +58,7 @@ def one_line(text: str) -> str:
     )
 
 
-def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
+def quote_shell_word(value: object, *, keeps_backticks: bool = False) -> str:
     """Quote a value as one word of a command that is printed to be pasted into a POSIX shell.
 
     `keeps_backticks` leaves SQL names readable. Use it only if the message does not end the command
@@ -74,13 +74,14 @@ def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
     # former would be escaped in the output, and a backtick would end the quoted command.
     start = text.rstrip("\n")
     octal = "".join(
-        chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}" for byte in _bytes_of(start)
+        chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}"
+        for byte in _encode_file_name(start)
     )
     # Append trailing line breaks separately, because the shell's command substitution drops them.
     return f"\"$(printf '{octal}')\"" + "$'\\n'" * (len(text) - len(start))
 
 
-def _bytes_of(text: str) -> bytes:
+def _encode_file_name(text: str) -> bytes:
     """Encode a name, restoring non-UTF-8 bytes of a file name, which Python keeps as surrogates."""
     try:
         return text.encode(errors="surrogateescape")
@@ -88,56 +89,58 @@ def _bytes_of(text: str) -> bytes:
         return text.encode(errors="replace")
 
 
-def seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
+def instance_seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
     """Return the command that rebuilds a server, for use in advice."""
-    return f"kingbus instance seed {shell_word(address)} --as {shell_word(user)} --erase"
+    return (
+        f"kingbus instance seed {quote_shell_word(address)} --as {quote_shell_word(user)} --erase"
+    )
 
 
-def add_command(address: str) -> str:
+def instance_add_command(address: str) -> str:
     """Return the command that attaches a server to the relay, for use in advice."""
-    return f"kingbus instance add {shell_word(address)} --as USER"
+    return f"kingbus instance add {quote_shell_word(address)} --as USER"
 
 
-def verify_command(address: str) -> str:
+def instance_verify_command(address: str) -> str:
     """Return the command that compares a server's rows with the source's, for use in advice."""
-    return f"kingbus instance verify {shell_word(address)} --as USER"
+    return f"kingbus instance verify {quote_shell_word(address)} --as USER"
 
 
-def reseeded_command(identity: str) -> str:
+def source_reseeded_command(identity: str) -> str:
     """Return the command by which an operator declares that a server which may have diverged was
     rebuilt, for use in advice.
     """
-    return f"kingbus source reseeded {shell_word(identity)}"
+    return f"kingbus source reseeded {quote_shell_word(identity)}"
 
 
-def shell_words(words: Iterable[object]) -> str:
-    """Join several words of a command, quoting each with `shell_word`."""
-    return " ".join(map(shell_word, words))
+def quote_shell_words(words: Iterable[object]) -> str:
+    """Join several words of a command, quoting each with `quote_shell_word`."""
+    return " ".join(map(quote_shell_word, words))
 
 
-def shell_arguments(name: str, **options: object) -> str:
+def format_shell_arguments(name: str, **options: object) -> str:
     """Format a command's argument and options. Empty options are left out, and True is a flag."""
     words = [
-        f"--{option.replace('_', '-')}" + ("" if value is True else f" {shell_word(value)}")
+        f"--{option.replace('_', '-')}" + ("" if value is True else f" {quote_shell_word(value)}")
         for option, value in options.items()
         if value
     ]
     if name.startswith("-"):
-        return " ".join([*words, "--", shell_word(name)])
-    return " ".join([shell_word(name), *words])
+        return " ".join([*words, "--", quote_shell_word(name)])
+    return " ".join([quote_shell_word(name), *words])
 
 
-def sql_string(text: str) -> str:
+def quote_sql_string(text: str) -> str:
     """Quote `text` as an SQL string literal."""
     return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
-def sql_name(name: str) -> str:
+def quote_sql_identifier(name: str) -> str:
     """Quote `name` as an SQL identifier."""
     return f"`{name.replace('`', '``')}`"
 
 
-def is_text(value: str) -> bool:
+def is_valid_utf8(value: str) -> bool:
     """Return whether an environment value was valid UTF-8, and so has no lone surrogates."""
     try:
         value.encode()
@@ -149,7 +152,7 @@ def is_text(value: str) -> bool:
 UUID: Final = r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 
 
-def matching(pattern: str, words: str) -> Callable[[str], str]:
+def regex_validator(pattern: str, words: str) -> Callable[[str], str]:
     """Return a validator that passes a text only if all of it matches `pattern`.
 
     Otherwise the validator raises ValueError, which describes the valid form with `words`.
@@ -164,14 +167,16 @@ def matching(pattern: str, words: str) -> Callable[[str], str]:
     return check
 
 
-_COMMAND: Final = re.compile(r"(?<=kingbus )(?:source|instance) [a-z-]++(?! --channel)")
+_CHANNEL_COMMAND_REGEX: Final = re.compile(
+    r"(?<=kingbus )(?:source|instance) [a-z-]++(?! --channel)"
+)
 
 
-def for_channel(text: str, channel: str) -> str:
+def add_channel_option(text: str, channel: str) -> str:
     """Add `--channel` to every `kingbus source` and `kingbus instance` command in `text`."""
     if not channel:
         return text
-    return _COMMAND.sub(lambda command: f"{command[0]} --channel {channel}", text)
+    return _CHANNEL_COMMAND_REGEX.sub(lambda command: f"{command[0]} --channel {channel}", text)
 
 
 def without_backticks(advice: str) -> str:
@@ -186,7 +191,11 @@ def unreadable(error: Exception) -> str:
     if isinstance(error, json.JSONDecodeError | UnicodeDecodeError | RecursionError):
         return "it is not JSON"
     if isinstance(error, KeyError):
-        return f"it has no {plain(str(error.args[0]))}" if error.args else "a value is missing"
+        return (
+            f"it has no {escape_and_truncate(str(error.args[0]))}"
+            if error.args
+            else "a value is missing"
+        )
     if isinstance(error, TypeError | AttributeError | IndexError):
         return "a value has another type"
-    return plain(str(error))
+    return escape_and_truncate(str(error))

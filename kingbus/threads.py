@@ -12,11 +12,11 @@ _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 _U = TypeVar("_U")
 
-SLOW_WRITES = 3
+CONSECUTIVE_SLOW_WRITES_MAX = 3
 """After this many slow writes in a row, the event loop stops waiting for writes, until a write is
 fast again.
 """
-WAIT_SECONDS_MAX = 0.002
+WRITE_WAIT_SECONDS_MAX = 0.002
 """The longest time for which the event loop blocks while it waits for a log write."""
 
 
@@ -62,12 +62,12 @@ class WriterThread:
 
     def run(self, write: Callable[[_T, _U], None], first: _T, second: _U) -> bool:
         self._job, self._is_writing = (write, first, second), True
-        waits = self._slow_writes < SLOW_WRITES
+        waits = self._slow_writes < CONSECUTIVE_SLOW_WRITES_MAX
         self._begun.release()
-        self._has_ended = waits and self._ended.acquire(timeout=WAIT_SECONDS_MAX)
+        self._has_ended = waits and self._ended.acquire(timeout=WRITE_WAIT_SECONDS_MAX)
         return self._has_ended and self._error is None
 
-    def when_ended(self, callback: Callable[[], None]) -> None:
+    def call_when_write_ends(self, callback: Callable[[], None]) -> None:
         self._listeners.append((trio.lowlevel.current_trio_token(), callback))
         if not self._is_writing:
             self._notify_listener()
@@ -104,7 +104,9 @@ class WriterThread:
             except Exception as error:  # noqa: BLE001  # `finish` passes it on
                 self._error = error
             self.seconds = perf_counter() - began
-            self._slow_writes = self._slow_writes + 1 if self.seconds > WAIT_SECONDS_MAX else 0
+            self._slow_writes = (
+                self._slow_writes + 1 if self.seconds > WRITE_WAIT_SECONDS_MAX else 0
+            )
             self._is_writing = False
             # Notify before releasing the lock, because afterwards the callback could belong to the
             # next write.

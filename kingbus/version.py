@@ -20,21 +20,23 @@ from pathlib import Path
 from typing import Final
 
 RELEASE: Final = "0.4.0"
-_PACKAGE: Final = Path(__file__).parent
-_SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
+_PACKAGE_DIRECTORY: Final = Path(__file__).parent
+_DIGESTED_FILE_SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
 
 
-def of_files(package: Path = _PACKAGE) -> str:
+def of_files(package: Path = _PACKAGE_DIRECTORY) -> str:
     """Return a version that contains a digest of the package's files."""
     digest = hashlib.sha256()
-    for file in sorted(each for each in package.rglob("[!.]*") if each.suffix in _SUFFIXES):
+    for file in sorted(
+        each for each in package.rglob("[!.]*") if each.suffix in _DIGESTED_FILE_SUFFIXES
+    ):
         content = file.read_bytes()
         digest.update(f"{file.relative_to(package)}\0{len(content)}\0".encode() + content)
     return f"{RELEASE}+src{digest.hexdigest()[:8]}"
 
 
 @cache
-def of_program(package: Path = _PACKAGE) -> str:
+def program_version(package: Path = _PACKAGE_DIRECTORY) -> str:
     """Return the version that pip has recorded beside the package, or else `of_files`.
 
     importlib.metadata is not used, because it would also find the record of another copy, or a

@@ -15,12 +15,12 @@ from kingbus.state.accounts import ANY_HOST
 HOST_CHARS_MAX: Final = 255
 """The maximum length of the host in a 'user'@'host' account name, as in MySQL."""
 
-_LOOPBACK: Final = "localhost"
-_PIECE: Final = re.compile(r"\\(?P<kept>.)|(?P<wild>[%_])|(?P<plain>.)", re.DOTALL)
-_ADDRESS_SIGNS: Final = frozenset("0123456789abcdef:.")
+_LOOPBACK_HOST_NAME: Final = "localhost"
+_HOST_PATTERN_TOKEN: Final = re.compile(r"\\(?P<kept>.)|(?P<wild>[%_])|(?P<plain>.)", re.DOTALL)
+_IP_ADDRESS_CHARACTERS: Final = frozenset("0123456789abcdef:.")
 
-_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-_Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+_IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+_IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class HostError(ValueError):
@@ -35,7 +35,7 @@ class Host:
 
     text: str
     rank: tuple[int, int, str] = field(compare=False)
-    _network: _Network | None = field(default=None, compare=False)
+    _network: _IpNetwork | None = field(default=None, compare=False)
     _pattern: re.Pattern[str] | None = field(default=None, compare=False)
 
     def matches(self, address: str) -> bool:
@@ -54,14 +54,14 @@ class Host:
 
 
 @lru_cache(maxsize=4096)
-def host_of(text: str) -> Host:
+def parse_account_host(text: str) -> Host:
     """Parse the host part of a 'user'@'host' account name. Raises HostError if the text can match
     no IP address.
     """
     text = text.lower() or ANY_HOST
     if text == ANY_HOST:
         return Host(text, (5, 0, text))
-    if text == _LOOPBACK:
+    if text == _LOOPBACK_HOST_NAME:
         return Host(text, (3, 0, text))
     if "/" in text:
         return _network(text)
@@ -81,10 +81,10 @@ def split_account(text: str) -> tuple[str, str] | None:
     part.
     """
     name, _, host = text.rpartition("@")
-    return (_unquoted(name), _unquoted(host)) if name and host else None
+    return (_strip_quotes(name), _strip_quotes(host)) if name and host else None
 
 
-def _unquoted(text: str) -> str:
+def _strip_quotes(text: str) -> str:
     quote = text[0]
     if len(text) > 1 and quote == text[-1] and quote in "'\"`":
         return text[1:-1].replace(quote * 2, quote)
@@ -110,7 +110,7 @@ def _network(text: str) -> Host:
 def _pattern(text: str) -> Host:
     """Parse a host pattern, in which % matches anything and _ matches one character."""
     parts, first = [""], -1
-    for match in _PIECE.finditer(text):
+    for match in _HOST_PATTERN_TOKEN.finditer(text):
         if match["wild"] and first < 0:
             first = match.start()
         if match["wild"] == "%":
@@ -119,7 +119,7 @@ def _pattern(text: str) -> Host:
             parts[-1] += "."
         else:
             sign = match["kept"] or match["plain"]
-            if sign not in _ADDRESS_SIGNS:
+            if sign not in _IP_ADDRESS_CHARACTERS:
                 raise HostError(
                     f"'{text[:80]}' matches no address, and kingbus does not look up names"
                 )
@@ -134,4 +134,4 @@ def _pattern(text: str) -> Host:
     return Host(text, (4, -first, text), None, re.compile(whole))
 
 
-ANYWHERE: Final = host_of(ANY_HOST)
+MATCH_ANY_HOST: Final = parse_account_host(ANY_HOST)

@@ -34,7 +34,7 @@ class Role(IntEnum):
         return self.name.lower()
 
 
-_RIGHTS: Final = {
+_RIGHT_BY_ROLE: Final = {
     Role.ADMIN: ADMIN,
     Role.OPERATE: OPERATE,
     Role.REPLICATION: REPLICATION,
@@ -45,14 +45,14 @@ lowest.
 """
 
 
-def role_of(rights: Collection[str]) -> Role:
+def highest_role_for_rights(rights: Collection[str]) -> Role:
     """Return the highest role that these rights give."""
-    return next((role for role, right in _RIGHTS.items() if right in rights), Role.NONE)
+    return next((role for role, right in _RIGHT_BY_ROLE.items() if right in rights), Role.NONE)
 
 
-def right_of(role: Role) -> str:
+def right_required_for_role(role: Role) -> str:
     """Return the right that gives this role."""
-    return _RIGHTS[role]
+    return _RIGHT_BY_ROLE[role]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,9 +77,9 @@ class Caller:
         return self.account or self.by
 
 
-ANYONE: Final = Caller(role=Role.ADMIN, by="(no token is set)")
+CALLER_WITHOUT_AUTH: Final = Caller(role=Role.ADMIN, by="(no token is set)")
 """The caller that is assumed for every request if the admin API has no tokens configured."""
-STRANGER: Final = Caller(role=Role.NONE, by="(anybody)")
+ANONYMOUS_CALLER: Final = Caller(role=Role.NONE, by="(anybody)")
 """The caller that is assumed for a route which needs no credentials, such as a health check."""
 ADMIN_TOKEN: Final = Caller(role=Role.ADMIN, by="(token)")
 READ_TOKEN: Final = Caller(role=Role.REPLICATION, by="(read token)")

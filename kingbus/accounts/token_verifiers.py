@@ -14,22 +14,22 @@ import trio
 from kingbus.accounts.roles import ADMIN_TOKEN, READ_TOKEN, Caller
 from kingbus.pb.command_pb2 import TokenVerifier
 
-_ITERATIONS: Final = 100_000
+_PBKDF2_ITERATIONS: Final = 100_000
 """The number of PBKDF2 iterations. It is part of the log's format, and must not change."""
 
 
-def verifier_of(token: bytes, *, salt: bytes, only_reads: bool) -> TokenVerifier:
+def make_token_verifier(token: bytes, *, salt: bytes, only_reads: bool) -> TokenVerifier:
     """Compute the salted hash with which other nodes can check an admin API token without knowing
     it. This blocks for some tens of milliseconds.
     """
-    return TokenVerifier(salt=salt, digest=_digest(token, salt), only_reads=only_reads)
+    return TokenVerifier(salt=salt, digest=_pbkdf2_digest(token, salt), only_reads=only_reads)
 
 
-def _digest(token: bytes, salt: bytes) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", token, salt, _ITERATIONS)
+def _pbkdf2_digest(token: bytes, salt: bytes) -> bytes:
+    return hashlib.pbkdf2_hmac("sha256", token, salt, _PBKDF2_ITERATIONS)
 
 
-class TokenCheck:
+class TokenAuthenticator:
     """Checks admin API tokens against their salted hashes. The slow hashing runs in a thread, and
     correct tokens are cached.
     """
@@ -48,18 +48,20 @@ class TokenCheck:
         caller that it stands for, or None if no hash matches.
         """
         fast = hashlib.sha256(token).digest()
-        if not self._matching(fast, verifiers):
+        if not self._matching_cached_verifiers(fast, verifiers):
             for salt in {each.salt for each in verifiers if each.digest not in self._confirmed}:
                 async with self._hashing:
-                    digest = await trio.to_thread.run_sync(_digest, token, salt)
+                    digest = await trio.to_thread.run_sync(_pbkdf2_digest, token, salt)
                 if any(secrets.compare_digest(digest, each.digest) for each in verifiers):
                     self._confirmed[digest] = fast
-        matching = self._matching(fast, verifiers)
+        matching = self._matching_cached_verifiers(fast, verifiers)
         if not matching:
             return None
         return READ_TOKEN if all(each.only_reads for each in matching) else ADMIN_TOKEN
 
-    def _matching(self, fast: bytes, verifiers: Sequence[TokenVerifier]) -> list[TokenVerifier]:
+    def _matching_cached_verifiers(
+        self, fast: bytes, verifiers: Sequence[TokenVerifier]
+    ) -> list[TokenVerifier]:
         known = self._confirmed
         return [
             each for each in verifiers if secrets.compare_digest(fast, known.get(each.digest, b""))

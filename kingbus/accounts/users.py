@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from kingbus.accounts.hosts import ANYWHERE, Host, host_of
+from kingbus.accounts.hosts import MATCH_ANY_HOST, Host, parse_account_host
 from kingbus.mysql import auth
 from kingbus.mysql.constants import SALT_SIZE
 from kingbus.net.connection_limits import address_group
@@ -44,18 +44,20 @@ PROCESS = "process"
 """The right to see all connections."""
 
 ALL_RIGHTS = frozenset({REPLICATION, ADMIN, OPERATE, MONITOR, PROCESS})
-_NOTHING: frozenset[str] = frozenset()
+_NO_RIGHTS: frozenset[str] = frozenset()
 
-_INCLUDED: Mapping[str, frozenset[str]] = {
+_IMPLIED_RIGHTS: Mapping[str, frozenset[str]] = {
     ADMIN: frozenset({OPERATE, MONITOR, PROCESS}),
     OPERATE: frozenset({MONITOR, PROCESS}),
 }
 """For each right, the other rights that it includes."""
 
 
-def allows(rights: Collection[str], *needed: str) -> bool:
+def has_any_right(rights: Collection[str], *needed: str) -> bool:
     """Return whether these rights include at least one of the `needed` rights."""
-    return any(right in needed or _INCLUDED.get(right, _NOTHING) & set(needed) for right in rights)
+    return any(
+        right in needed or _IMPLIED_RIGHTS.get(right, _NO_RIGHTS) & set(needed) for right in rights
+    )
 
 
 RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
@@ -63,22 +65,22 @@ RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
     "BINLOG_ADMIN": frozenset({OPERATE}),
     "CONNECTION_ADMIN": frozenset({OPERATE}),
     "CREATE USER": frozenset({ADMIN}),
-    "LOCK TABLES": _NOTHING,
+    "LOCK TABLES": _NO_RIGHTS,
     "PROCESS": frozenset({PROCESS}),
-    "RELOAD": _NOTHING,
+    "RELOAD": _NO_RIGHTS,
     "REPLICATION CLIENT": frozenset({MONITOR}),
     "REPLICATION SLAVE": frozenset({REPLICATION}),
     "REPLICATION_SLAVE_ADMIN": frozenset({OPERATE}),
-    "SELECT": _NOTHING,
-    "SHOW DATABASES": _NOTHING,
+    "SELECT": _NO_RIGHTS,
+    "SHOW DATABASES": _NO_RIGHTS,
     "SUPER": frozenset({ADMIN}),
-    "USAGE": _NOTHING,
+    "USAGE": _NO_RIGHTS,
 }
 """The rights that MySQL's privileges give; several may give the same one. Privileges for tables
 give nothing, but are accepted, so that the GRANT statements in the manuals of CDC clients work and
 make nobody an administrator."""
 
-_SHOWN_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
+_SHOW_GRANTS_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
     "PROCESS": (PROCESS,),
     "SUPER": (ADMIN,),
     "REPLICATION SLAVE": (REPLICATION,),
@@ -91,40 +93,42 @@ _SHOWN_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
 """The privileges of SHOW GRANTS in MySQL's order, each with the rights that it is shown for."""
 
 
-def rights_of(privileges: Iterable[str]) -> frozenset[str]:
+def rights_from_privileges(privileges: Iterable[str]) -> frozenset[str]:
     """Return the rights that these MySQL privileges give together."""
-    return _NOTHING.union(*(RIGHTS_OF_PRIVILEGE[name] for name in privileges))
+    return _NO_RIGHTS.union(*(RIGHTS_OF_PRIVILEGE[name] for name in privileges))
 
 
-DYNAMIC: Final = frozenset({"BINLOG_ADMIN", "CONNECTION_ADMIN", "REPLICATION_SLAVE_ADMIN"})
+DYNAMIC_PRIVILEGES: Final = frozenset(
+    {"BINLOG_ADMIN", "CONNECTION_ADMIN", "REPLICATION_SLAVE_ADMIN"}
+)
 """MySQL's dynamic privileges, which SHOW GRANTS lists in a separate GRANT statement."""
 
 
-def privileges_of(rights: Collection[str]) -> list[str]:
+def privileges_from_rights(rights: Collection[str]) -> list[str]:
     """Convert rights to MySQL privileges, or return USAGE if there are none."""
-    return [name for name, needed in _SHOWN_PRIVILEGES.items() if allows(rights, *needed)] or [
-        "USAGE"
-    ]
+    return [
+        name for name, needed in _SHOW_GRANTS_PRIVILEGES.items() if has_any_right(rights, *needed)
+    ] or ["USAGE"]
 
 
 REPLICA_PASSWORD_BYTES_MAX = 32
 """The longest password that CHANGE REPLICATION SOURCE TO accepts in MySQL and MariaDB."""
 
-USERS_REMEMBERED_MAX: Final = 10_000
-HOSTS_MAX = 1024
+CACHED_USERS_MAX: Final = 10_000
+FAILED_LOGIN_HOSTS_MAX = 1024
 """The most hosts whose failed logins are counted. The host with the oldest last failure is
 forgotten first.
 """
 
-FREE_FAILURES = 3
+UNDELAYED_LOGIN_FAILURES = 3
 """How many failed logins are answered without a delay, to allow for typing errors."""
 
-PENALTY_SECONDS_MAX = 4.0
+LOGIN_DELAY_SECONDS_MAX = 4.0
 """The longest delay after a failed login. It is shorter than the login timeout, so that the client
 still gets the error.
 """
 
-REPETITION_SECONDS: Final = 60.0
+REFUSED_LOGIN_CACHE_SECONDS: Final = 60.0
 """For how long a client process whose password was wrong, such as pt-online-schema-change, is
 refused again without a password check. The time is limited because the account may be created
 meanwhile, and because a container gives its next process the same id.
@@ -153,7 +157,7 @@ class ServerUser:
     name: str
     verifier: auth.Verifier
     rights: frozenset[str]
-    host: Host = ANYWHERE
+    host: Host = MATCH_ANY_HOST
     require: Requirement = NONE
     channel: int = 0
     """The number of the only replication channel that the user may read and change, at any port.
@@ -185,7 +189,7 @@ class ServerUser:
         """The key, made of user name and host, under which the cluster stores this account."""
         return account_key(self.name, self.host.text)
 
-    def accepts_as(self, other: "ServerUser") -> bool:
+    def accepts_same_passwords_as(self, other: "ServerUser") -> bool:
         """Return whether both users accept exactly the same passwords."""
         retained, others = self.retained, other.retained
         if retained is None or others is None:
@@ -229,7 +233,7 @@ def new_user(
     return user
 
 
-def password_warning(name: str, password: str) -> str:
+def long_password_warning(name: str, password: str) -> str:
     """Return a warning if the password is too long for a replica, or else "". Other clients can use
     it.
     """
@@ -241,13 +245,13 @@ def password_warning(name: str, password: str) -> str:
     )
 
 
-def stored_user(user: command_pb2.User) -> ServerUser:
+def user_from_stored_record(user: command_pb2.User) -> ServerUser:
     """Convert a user from the log to a `ServerUser`. Raises VerifierError and HostError."""
-    return _stored_user(user.SerializeToString())
+    return _parse_serialized_user(user.SerializeToString())
 
 
-@lru_cache(maxsize=USERS_REMEMBERED_MAX)
-def _stored_user(data: bytes) -> ServerUser:
+@lru_cache(maxsize=CACHED_USERS_MAX)
+def _parse_serialized_user(data: bytes) -> ServerUser:
     """Parse a serialized protobuf `User`. The result is cached, because all users are parsed again
     whenever one of them changes.
     """
@@ -257,23 +261,23 @@ def _stored_user(data: bytes) -> ServerUser:
         name=user.name,
         verifier=verifier,
         rights=frozenset(user.rights),
-        host=host_of(user.host),
+        host=parse_account_host(user.host),
         require=Requirement.stored(user.require),
         channel=user.channel,
         end=LogEnd.from_record(user.end) if user.HasField("end") else None,
         emptied=user.left_out if user.empties else b"",
-        fast_digest=fast_digest_of(user),
-        retained=stored_user(user.retained) if user.HasField("retained") else None,
+        fast_digest=stored_fast_auth_digest(user),
+        retained=user_from_stored_record(user.retained) if user.HasField("retained") else None,
         tables=tuple(user.tables),
-        queries=_source_account(user.queries) if user.HasField("queries") else None,
+        queries=_parse_source_account(user.queries) if user.HasField("queries") else None,
     )
 
 
-def _source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
+def _parse_source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
     return SourceAccount(user=stored.user, sealed_password=stored.password, id=stored.id)
 
 
-def fast_digest_of(user: command_pb2.User) -> bytes | None:
+def stored_fast_auth_digest(user: command_pb2.User) -> bytes | None:
     """Return the user's stored digest for the fast path of `caching_sha2_password`, or None if
     there is none for the current password.
     """
@@ -284,7 +288,7 @@ def fast_digest_of(user: command_pb2.User) -> bytes | None:
     return user.sha2_digest if user.sha2_digest_of == user.sha2_verifier else None
 
 
-def is_native(user: command_pb2.User | None) -> bool:
+def allows_native_password(user: command_pb2.User | None) -> bool:
     """Return whether the user's next password is also stored for `mysql_native_password`. None
     means a new user.
     """
@@ -295,7 +299,7 @@ def has_password(user: command_pb2.User, password: str) -> bool:
     """Return whether a stored user has this password. This takes 50 ms, and raises
     VerifierError.
     """
-    return stored_user(user).verifier.check_password(password.encode())
+    return user_from_stored_record(user).verifier.check_password(password.encode())
 
 
 class Users:
@@ -322,7 +326,7 @@ class Users:
         """Replace all users. A user whose password has changed needs a full login again."""
         new = {user.key: user for user in users}
         for key, user in self._users.items():
-            if key not in new or not new[key].accepts_as(user):
+            if key not in new or not new[key].accepts_same_passwords_as(user):
                 self._fast_digests.pop(key, None)
         self._users = new
         self.need_certificates = any(user.require.needs_certificate for user in users)
@@ -380,7 +384,7 @@ class Users:
         if account.verifier is None:
             self._nobody.check_password(password)
             return False
-        verifiers = (each.verifier for each in account.with_retained)
+        verifiers = (each.verifier for each in account.current_and_retained)
         return any(each is not None and each.check_password(password) for each in verifiers)
 
     def remember(self, login: ServerUser, password: bytes) -> None:
@@ -388,7 +392,7 @@ class Users:
         next login can take the fast path of `caching_sha2_password`.
         """
         user = self.since(login)
-        if user is not None and user.accepts_as(login):
+        if user is not None and user.accepts_same_passwords_as(login):
             self._fast_digests[user.key] = auth.sha2_fast_digest(password)
 
 
@@ -414,22 +418,22 @@ class FailedLogins:
         """Remember that a client process, such as pt-online-schema-change, sent a wrong password,
         so that its repeated attempts can be refused without a delay.
         """
-        key = _tool_key(host, user, process)
+        key = _refused_login_cache_key(host, user, process)
         self._refused_at.pop(key, None)
         self._refused_at[key] = now
-        if len(self._refused_at) > HOSTS_MAX:
+        if len(self._refused_at) > FAILED_LOGIN_HOSTS_MAX:
             self._refused_at.popitem(last=False)
 
-    def is_repetition(self, host: str, user: str, process: str, *, now: float) -> bool:
+    def repeats_refused_login(self, host: str, user: str, process: str, *, now: float) -> bool:
         """Return whether this login repeats a tool's refused login, and must be refused without
         check or delay.
         """
-        refused_at = self._refused_at.get(_tool_key(host, user, process))
-        return refused_at is not None and now - refused_at < REPETITION_SECONDS
+        refused_at = self._refused_at.get(_refused_login_cache_key(host, user, process))
+        return refused_at is not None and now - refused_at < REFUSED_LOGIN_CACHE_SECONDS
 
-    def penalty(self, host: str) -> float:
+    def login_delay_seconds(self, host: str) -> float:
         """Return the current delay in seconds for logins from this address."""
-        return _penalty(self._failures.get(address_group(host), 0))
+        return _delay_after_failures(self._failures.get(address_group(host), 0))
 
     def failed(self, host: str) -> float:
         """Count a failed login from this address, and return the seconds to wait before the client
@@ -438,25 +442,25 @@ class FailedLogins:
         place = address_group(host)
         failures = self._failures.pop(place, 0) + 1
         self._failures[place] = failures
-        if len(self._failures) > HOSTS_MAX:
+        if len(self._failures) > FAILED_LOGIN_HOSTS_MAX:
             self._failures.popitem(last=False)
-        return _penalty(failures)
+        return _delay_after_failures(failures)
 
     def succeeded(self, host: str) -> float:
         """Reset an address's count of failed logins after a successful login. Return the seconds to
         wait anyway, so that the timing does not reveal a correct guess.
         """
-        return _penalty(self._failures.pop(address_group(host), 0))
+        return _delay_after_failures(self._failures.pop(address_group(host), 0))
 
 
-def _tool_key(host: str, user: str, process: str) -> bytes:
+def _refused_login_cache_key(host: str, user: str, process: str) -> bytes:
     """Hash a login's address, user name and client process into a cache key. The key has a fixed
     size, because the client chooses how long these names are.
     """
     return hashlib.blake2s(ascii((host, user, process)).encode()).digest()
 
 
-def _penalty(failures: int) -> float:
-    if failures <= FREE_FAILURES:
+def _delay_after_failures(failures: int) -> float:
+    if failures <= UNDELAYED_LOGIN_FAILURES:
         return 0.0
-    return min(0.125 * 2.0 ** min(failures - FREE_FAILURES, 10), PENALTY_SECONDS_MAX)
+    return min(0.125 * 2.0 ** min(failures - UNDELAYED_LOGIN_FAILURES, 10), LOGIN_DELAY_SECONDS_MAX)

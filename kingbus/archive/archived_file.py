@@ -12,17 +12,22 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Self
 
-from kingbus.archive.chunks import CHUNK_BYTES, SUFFIXES, read_twice, unpack
+from kingbus.archive.chunks import (
+    CHUNK_BYTES,
+    COMPRESSION_SUFFIXES,
+    decompress_chunk,
+    read_with_retry_on_damage,
+)
 from kingbus.archive.errors import DamagedError
-from kingbus.archive.file_notes import contents_in
+from kingbus.archive.file_notes import decode_search_notes
 from kingbus.archive.origin import Origin
 from kingbus.archive.pieces import (
-    OBJECT_BYTES_MAX,
+    PIECE_OBJECT_BYTES_MAX,
     Piece,
     Pieces,
-    read_fields,
-    unwrap,
-    wrap,
+    decode_piece_object,
+    encode_piece_object,
+    read_piece_header,
 )
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -34,9 +39,9 @@ from kingbus.relay.contents import Contents
 from kingbus.state.gaps import missing_before
 from kingbus.texts import unreadable
 
-VERSION: Final = 1
-CATALOGUE: Final = "catalogue/"
-FILES: Final = "files/"
+ENTRY_FORMAT_VERSION: Final = 1
+CATALOGUE_KEY_PREFIX: Final = "catalogue/"
+FILES_KEY_PREFIX: Final = "files/"
 ENTRY_BYTES_MAX: Final = 64 << 20
 """The size limit for a catalogue entry. Even a GTID set of a million intervals is only about 40 MB
 of text.
@@ -81,7 +86,7 @@ class ArchivedFile:
 
     def summary(self) -> tuple[GtidSet, Contents | None]:
         """Return the GTIDs in the file, and its tables and statements if they are known."""
-        return self.after.subtract(self.before), contents_in(self.notes)
+        return self.after.subtract(self.before), decode_search_notes(self.notes)
 
     @property
     def complete(self) -> bool:
@@ -108,7 +113,7 @@ class ArchivedFile:
     def entry_key(self) -> str:
         return entry_key(self.row)
 
-    def object_of(self, number: int) -> str:
+    def object_key_of_chunk(self, number: int) -> str:
         """Return the key of the object that stores the chunk with this number."""
         if self.pieces is not None:
             return self.pieces.key(self.pieces.parts[number][0])
@@ -125,11 +130,11 @@ class ArchivedFile:
         DamagedError.
         """
         if self.pieces is not None:
-            key, part = self.object_of(number), self.pieces.parts[number][1]
-            read = partial(store.get, key, 0, OBJECT_BYTES_MAX)
-            return read_twice(read, partial(unwrap, key=key))[part]
+            key, part = self.object_key_of_chunk(number), self.pieces.parts[number][1]
+            read = partial(store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
+            return read_with_retry_on_damage(read, partial(decode_piece_object, key=key))[part]
         at, stored = sum(self.chunks[:number]), self.chunks[number]
-        return read_twice(
+        return read_with_retry_on_damage(
             lambda: store.get(self.key, at, stored),
             lambda data: self._decompress_chunk(number, data),
         )
@@ -139,7 +144,7 @@ class ArchivedFile:
         if len(data) != stored:
             raise DamagedError(f"{self.key}: chunk {number} has {len(data)} bytes, not {stored}")
         try:
-            chunk = unpack(data, self.compression, self.chunk_size(number))
+            chunk = decompress_chunk(data, self.compression, self.chunk_size(number))
         except DamagedError as error:
             raise DamagedError(f"{self.key}: {error}") from error
         if crc32(chunk) != self.crcs[number]:
@@ -152,7 +157,7 @@ class ArchivedFile:
     def _fields(self) -> dict[str, Any]:
         row = self.row
         return {
-            "version": VERSION,
+            "version": ENTRY_FORMAT_VERSION,
             "name": row.served_name,
             "source_name": row.name,
             "epoch": row.epoch,
@@ -192,7 +197,7 @@ class ArchivedFile:
         """Parse an entry. Raises DamagedError, also for an entry of a later version."""
         try:
             fields: dict[str, Any] = json.loads(data)
-            if fields["version"] != VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
+            if fields["version"] != ENTRY_FORMAT_VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
                 raise DamagedError(f"{key} has a format that this version does not know")
             file = cls(
                 row=_file_row_from_fields(fields),
@@ -209,7 +214,7 @@ class ArchivedFile:
         except ENTRY_PARSE_ERRORS as error:
             raise DamagedError(f"{key} is not a catalogue entry: {unreadable(error)}") from error
         count = -(-file.size // CHUNK_BYTES)
-        if file.compression not in SUFFIXES or file.size < 1:
+        if file.compression not in COMPRESSION_SUFFIXES or file.size < 1:
             raise DamagedError(f"{key} is inconsistent: its size or compression is invalid")
         if not len(file.chunks) == len(file.crcs) == count:
             raise DamagedError(f"{key} is inconsistent: its chunks do not match the file's size")
@@ -223,16 +228,18 @@ class ArchivedFile:
         """
         fields = self._fields() | {"start": piece.start, "size": piece.end}
         fields["closed"] = self.row.closed
-        for name in _ONLY_IN_ENTRIES:
+        for name in _FIELDS_OMITTED_FROM_PIECES:
             del fields[name]
         if piece.start:
             # Omit the initial GTID set, because the set can be large and the file's first piece
             # already has it.
             del fields["gtids_before"]
-        return wrap(fields, data, compression)
+        return encode_piece_object(fields, data, compression)
 
     @classmethod
-    def of_pieces(cls, store: Store, pieces: Pieces, known: Self | None = None) -> Self | None:
+    def load_from_pieces(
+        cls, store: Store, pieces: Pieces, known: Self | None = None
+    ) -> Self | None:
         """Build a file's description from its pieces in the store; return None if they have no
         complete transaction yet.
 
@@ -242,14 +249,14 @@ class ArchivedFile:
         if pieces.last is None:
             return None
         key = pieces.key(pieces.last)
-        fields = read_fields(store, key)
+        fields = read_piece_header(store, key)
         try:
-            if fields["version"] != VERSION:
+            if fields["version"] != ENTRY_FORMAT_VERSION:
                 raise DamagedError(f"{key} has a format that this version does not know")
             if known is not None and known.row.served_name == pieces.name:
                 before = known.before
             elif pieces.last.start:
-                first = read_fields(store, pieces.key(pieces.parts[0][0]))
+                first = read_piece_header(store, pieces.key(pieces.parts[0][0]))
                 before = GtidSet.parse(first["gtids_before"])
             else:
                 before = GtidSet.parse(fields["gtids_before"])
@@ -289,7 +296,7 @@ class ArchivedFile:
         )
 
 
-_ONLY_IN_ENTRIES: Final = (
+_FIELDS_OMITTED_FROM_PIECES: Final = (
     "sha256",
     "gtids_after",
     "object",
@@ -336,9 +343,9 @@ def file_key(served_name: str, compression: str) -> str:
     """Return the key under which the archive stores a binlog file. `served_name` is the file name
     that replicas see, which the relay never uses twice.
     """
-    return f"{FILES}{served_name}{SUFFIXES[compression]}"
+    return f"{FILES_KEY_PREFIX}{served_name}{COMPRESSION_SUFFIXES[compression]}"
 
 
 def entry_key(row: FileRow) -> str:
     """Return the key of a file's catalogue entry. The keys sort in the order of the files."""
-    return f"{CATALOGUE}{row.ordinal:010}-{row.served_name}.json"
+    return f"{CATALOGUE_KEY_PREFIX}{row.ordinal:010}-{row.served_name}.json"

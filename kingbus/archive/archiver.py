@@ -18,7 +18,7 @@ from kingbus import metrics
 from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile, entry_key
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError, ArchiveKeyError, ConflictError, StoreError
-from kingbus.archive.file_notes import contents_of_file, notes_text
+from kingbus.archive.file_notes import collect_file_contents, encode_search_notes
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.origin import Origin
 from kingbus.archive.piece_writer import PieceWriter
@@ -30,13 +30,13 @@ from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.file_content import content_bytes, read_chunk
+from kingbus.relay.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
-from kingbus.state.gaps import executed_after
+from kingbus.state.gaps import get_gtids_at_end_of_file
 
 POLL_SECONDS: Final = 1.0
 """The pause between checks for closed files; files are closed every few minutes at most."""
-REFRESH_SECONDS: Final = 30.0
+CATALOGUE_REFRESH_SECONDS: Final = 30.0
 """The interval for reading the catalogue again, to find files that other members have archived."""
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
@@ -206,7 +206,7 @@ class Archiver:
             damaged=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
         )
 
-    def recoverable(self) -> tuple[float | None, GtidSet]:
+    def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
         """Return the time up to which the archive is complete, and the executed GTID set at that
         time.
 
@@ -232,7 +232,7 @@ class Archiver:
             ends = [gap.start for gap in newest.gaps if gap.end == newest.end_position]
             if end.ordinal == newest.ordinal and end.position in {newest.end_position, *ends}:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
-        metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.recoverable()[0] or 0)
+        metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.latest_recoverable_point()[0] or 0)
 
     def _count_missing_files(self) -> int:
         """Count the files after the oldest archived file that are neither in the archive nor on
@@ -250,12 +250,12 @@ class Archiver:
     async def run(self) -> None:
         """Run all archive tasks until the node stops."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._repeat, "closed files", self.step)
-            nursery.start_soon(self._repeat, "open file", self.pieces.step)
+            nursery.start_soon(self._repeat_task_forever, "closed files", self.step)
+            nursery.start_soon(self._repeat_task_forever, "open file", self.pieces.step)
             for what, step in self.also.items():
-                nursery.start_soon(self._repeat, what, step)
+                nursery.start_soon(self._repeat_task_forever, what, step)
 
-    async def _repeat(self, what: str, step: Callable[[], Awaitable[object]]) -> None:
+    async def _repeat_task_forever(self, what: str, step: Callable[[], Awaitable[object]]) -> None:
         backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
         while True:
             is_there_more: object = False
@@ -282,7 +282,7 @@ class Archiver:
         """
         last, self._last_step = self._last_step, None
         at = self._catalogue.read_at
-        if at is None or trio.current_time() - at >= REFRESH_SECONDS:
+        if at is None or trio.current_time() - at >= CATALOGUE_REFRESH_SECONDS:
             await self.refresh()
         following = (
             await self._next_backlog_file(*last) if last is not None and self._leads() else None
@@ -338,7 +338,7 @@ class Archiver:
             is_left = held is None or held.cut_position
             if file.pieces is not None and file.row.closed and is_left:
                 read = _PieceReader(file, self._store, self._runner)
-                await self._upload(file.row, file.size, file.after, read)
+                await self._upload_and_catalogue(file.row, file.size, file.after, read)
                 return True
         return False
 
@@ -394,8 +394,8 @@ class Archiver:
     async def _archive(self, row: FileRow) -> None:
         readings = self._readings_ended
         held = FileRow()
-        held.CopyFrom(self._log.state.whole_row(row))
-        after = executed_after(self._log.state, row)
+        held.CopyFrom(self._log.state.get_row_with_gtid_sets(row))
+        after = get_gtids_at_end_of_file(self._log.state, row)
         known = self._catalogue.entry(row.ordinal)
         if known is not None:
             raise ConflictError(
@@ -404,18 +404,20 @@ class Archiver:
             )
         try:
             read = _LogReader(self._log, held.served_name)
-            notes = await self._notes_of(held)
-            await self._upload(held, content_bytes(held), after, read, notes=notes)
+            notes = await self._build_search_notes(held)
+            await self._upload_and_catalogue(
+                held, count_stored_bytes(held), after, read, notes=notes
+            )
         except PurgedWhileReadingError:
             if self._catalogue.file(held.ordinal) is None:
                 _log.error("a file was purged before it was archived", file=held.served_name)
         self._last_step = held.ordinal, readings
 
-    async def _notes_of(self, row: FileRow) -> str:
-        with _reading(row.served_name):
-            return notes_text(await contents_of_file(self._log, row))
+    async def _build_search_notes(self, row: FileRow) -> str:
+        with _translate_log_read_errors(row.served_name):
+            return encode_search_notes(await collect_file_contents(self._log, row))
 
-    async def _upload(
+    async def _upload_and_catalogue(
         self,
         row: FileRow,
         size: int,
@@ -469,7 +471,7 @@ def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
 
 
 @contextmanager
-def _reading(name: str) -> Iterator[None]:
+def _translate_log_read_errors(name: str) -> Iterator[None]:
     """Convert errors from reading the log into StoreError, which the archive's status shows."""
     try:
         yield
@@ -495,7 +497,7 @@ class _LogReader:
         # slowed down further.
         await self._log.pacing.rest(self._began, size)
         self._began = trio.current_time()
-        with _reading(self._name):
+        with _translate_log_read_errors(self._name):
             found = await read_chunk(self._log, self._name, self._at, size)
         if found is None:
             raise PurgedWhileReadingError(f"{self._name} has been purged")

@@ -15,28 +15,28 @@ from typing import Any, Final, Self
 from zlib import crc32
 
 from kingbus.archive.archived_file import ENTRY_PARSE_ERRORS
-from kingbus.archive.chunks import read_twice
+from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.errors import DamagedError, FormerKeyError, StoreError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import FilteredReplica
 from kingbus.state.backups import BACKUPS_BYTES_MAX, Backup
-from kingbus.state.choice import decoded, encoded
+from kingbus.state.choice import decode_optional_gtid_set, encoded
 
-BACKUPS: Final = "backups/"
+BACKUPS_KEY_PREFIX: Final = "backups/"
 UNKNOWN_BACKUPS_NAME: Final = "unknown-before-restore"
 """The name of a placeholder backup that a restore registers if the real backups are unknown. It
 prevents the deletion of any archived file.
 """
-UNKNOWN_TEXT: Final = (
+UNKNOWN_BACKUPS_WARNING: Final = (
     "the archive did not say which backups need its files, so none is deleted: register them again "
     f"with kingbus backup note, then run kingbus backup forget {UNKNOWN_BACKUPS_NAME}"
 )
-LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
+BACKUP_LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
 """The size limit for the archive's list of registered backups. The limit is higher than in the Raft
 log, because the archive stores GTID sets as text instead of in binary form.
 """
-_KEY: Final = re.compile(rf"{BACKUPS}\d{{10}}\.json")
+_BACKUP_LIST_KEY_PATTERN: Final = re.compile(rf"{BACKUPS_KEY_PREFIX}\d{{10}}\.json")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,15 +63,17 @@ class BackupList:
             },
         }
         if self.filtered:
-            fields["filtered_replicas"] = [_fields_of(each) for each in self.filtered]
-        return (json.dumps({**fields, "crc": _checksum(fields)}, indent=1) + "\n").encode()
+            fields["filtered_replicas"] = [_replica_to_json(each) for each in self.filtered]
+        return (
+            json.dumps({**fields, "crc": _compute_json_checksum(fields)}, indent=1) + "\n"
+        ).encode()
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
         """Parse a stored list and verify its checksum. Raises DamagedError."""
         try:
             fields = json.loads(data)
-            if fields.pop("crc") != _checksum(fields):
+            if fields.pop("crc") != _compute_json_checksum(fields):
                 raise ValueError("its checksum is wrong")
             return cls(
                 backups={
@@ -80,22 +82,22 @@ class BackupList:
                 },
                 identity=int(fields["identity"], 16),
                 is_kept_current=bool(fields["kept_current"]),
-                filtered=tuple(map(_replica_of, fields.get("filtered_replicas", ()))),
+                filtered=tuple(map(_replica_from_json, fields.get("filtered_replicas", ()))),
             )
         except ENTRY_PARSE_ERRORS as error:
             raise DamagedError(f"{key}: not a list of backups: {error}") from None
 
 
-def _fields_of(replica: FilteredReplica) -> dict[str, object]:
+def _replica_to_json(replica: FilteredReplica) -> dict[str, object]:
     return {
         "server": replica.server_uuid,
         "user": replica.user,
         "tables": list(replica.tables),
-        "since": str(decoded(replica.since)),
+        "since": str(decode_optional_gtid_set(replica.since)),
     }
 
 
-def _replica_of(fields: Mapping[str, Any]) -> FilteredReplica:
+def _replica_from_json(fields: Mapping[str, Any]) -> FilteredReplica:
     return FilteredReplica(
         server_uuid=fields["server"],
         user=fields["user"],
@@ -104,27 +106,30 @@ def _replica_of(fields: Mapping[str, Any]) -> FilteredReplica:
     )
 
 
-def _checksum(fields: Mapping[str, object]) -> str:
+def _compute_json_checksum(fields: Mapping[str, object]) -> str:
     return f"{crc32(json.dumps(fields, sort_keys=True).encode()):08x}"
 
 
-def list_keys(store: Store) -> list[str]:
+def find_backup_list_keys(store: Store) -> list[str]:
     """Return the keys of all backup lists in the store, the newest last. Raises StoreError."""
-    return [key for key in store.names(BACKUPS) if _KEY.fullmatch(key)]
+    return [
+        key for key in store.names(BACKUPS_KEY_PREFIX) if _BACKUP_LIST_KEY_PATTERN.fullmatch(key)
+    ]
 
 
-def key_after(keys: list[str]) -> str:
-    number = int(keys[-1].removeprefix(BACKUPS).removesuffix(".json")) if keys else 0
-    return f"{BACKUPS}{number + 1:010}.json"
+def next_backup_list_key(keys: list[str]) -> str:
+    number = int(keys[-1].removeprefix(BACKUPS_KEY_PREFIX).removesuffix(".json")) if keys else 0
+    return f"{BACKUPS_KEY_PREFIX}{number + 1:010}.json"
 
 
-def read_list(store: Store, key: str) -> BackupList | DamagedError:
+def read_backup_list(store: Store, key: str) -> BackupList | DamagedError:
     """Read one backup list. If the list is unreadable, return a DamagedError instead of raising it.
     Raises StoreError.
     """
     try:
-        return read_twice(
-            lambda: store.get(key, 0, LIST_BYTES_MAX), lambda data: BackupList.decode(data, key)
+        return read_with_retry_on_damage(
+            lambda: store.get(key, 0, BACKUP_LIST_BYTES_MAX),
+            lambda data: BackupList.decode(data, key),
         )
     except DamagedError as error:
         return error
@@ -134,17 +139,17 @@ def read_list(store: Store, key: str) -> BackupList | DamagedError:
         return DamagedError(f"{key}: {error}")
 
 
-def newest_list(store: Store) -> BackupList | DamagedError | None:
+def read_newest_backup_list(store: Store) -> BackupList | DamagedError | None:
     """Read the newest backup list, which is the valid one; return None if there is no list. Raises
     StoreError.
     """
-    keys = list_keys(store)
+    keys = find_backup_list_keys(store)
     try:
-        return read_list(store, keys[-1]) if keys else None
+        return read_backup_list(store, keys[-1]) if keys else None
     except StoreError:
         # List the keys again, because a running cluster may have replaced the backup list
         # meanwhile.
-        newer = list_keys(store)[-1:]
+        newer = find_backup_list_keys(store)[-1:]
         if newer in ([], keys[-1:]):
             raise
-        return read_list(store, newer[0])
+        return read_backup_list(store, newer[0])

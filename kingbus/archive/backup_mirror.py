@@ -13,21 +13,26 @@ from typing import Final
 
 import trio
 
-from kingbus.archive.archiver import REFRESH_SECONDS
-from kingbus.archive.backup_lists import BackupList, key_after, list_keys, read_list
+from kingbus.archive.archiver import CATALOGUE_REFRESH_SECONDS
+from kingbus.archive.backup_lists import (
+    BackupList,
+    find_backup_list_keys,
+    next_backup_list_key,
+    read_backup_list,
+)
 from kingbus.archive.errors import ArchiveError, ConflictError, DamagedError, StoreError
 from kingbus.archive.store import Store
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.relay.channel_log import ChannelLog
 
-LISTS_VERSION: Final = 11
+BACKUP_LISTS_LOG_VERSION: Final = 11
 """The first version of the Raft log format whose cluster members copy the list of registered
 backups to the archive.
 """
-WAIT_SECONDS_MAX: Final = 3.0
+LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that changes the backups waits for the new list to be written to the store."""
-DELETIONS_MAX: Final = 10
+OLD_LIST_DELETIONS_MAX: Final = 10
 """The maximum number of outdated lists that are deleted after one change."""
 
 _log = get_logger("archive")
@@ -69,7 +74,7 @@ class BackupMirror:
         """
         if not self._leads():
             self._compare_at = -math.inf
-        elif trio.current_time() >= self._compare_at or self._written != self._current():
+        elif trio.current_time() >= self._compare_at or self._written != self._build_current_list():
             await self.step()
 
     async def changed(self) -> str:
@@ -78,7 +83,7 @@ class BackupMirror:
         Returns "" on success, or a warning if the write failed and `refresh` has to retry.
         """
         reason = "the store does not answer"
-        with trio.move_on_after(WAIT_SECONDS_MAX):
+        with trio.move_on_after(LIST_WRITE_WAIT_SECONDS_MAX):
             try:
                 await self.step()
             except ArchiveError as error:
@@ -98,7 +103,7 @@ class BackupMirror:
                 return
             self._compare_at = -math.inf
             keys, found = await self._read()
-            current = self._current()
+            current = self._build_current_list()
             is_due = found != current or await self._runner(self._has_former_key, keys[-1])
             if is_due and self._leads():
                 try:
@@ -109,7 +114,7 @@ class BackupMirror:
                     keys, _ = await self._read()
                     await self._runner(self._write, current, keys)
             self._written = current
-            self._compare_at = trio.current_time() + REFRESH_SECONDS
+            self._compare_at = trio.current_time() + CATALOGUE_REFRESH_SECONDS
 
     async def require_own(self) -> None:
         """Raise an ArchiveError if another cluster wrote the archive's list of backups, because
@@ -120,12 +125,12 @@ class BackupMirror:
         async with self._lock:
             await self._read()
 
-    def _current(self) -> BackupList:
+    def _build_current_list(self) -> BackupList:
         state = self._log.state
         return BackupList(
             backups=state.backups,
             identity=state.drawn_identity,
-            is_kept_current=self._lowest_version() >= LISTS_VERSION,
+            is_kept_current=self._lowest_version() >= BACKUP_LISTS_LOG_VERSION,
             filtered=tuple(state.choice.filtered) if state.choice is not None else (),
         )
 
@@ -133,10 +138,10 @@ class BackupMirror:
         """Return the keys of all lists, and the newest list if it is readable. Raises ConflictError
         if another cluster wrote that list.
         """
-        keys = await self._runner(list_keys, self._store)
+        keys = await self._runner(find_backup_list_keys, self._store)
         if not keys:
             return keys, None
-        found = await self._runner(read_list, self._store, keys[-1])
+        found = await self._runner(read_backup_list, self._store, keys[-1])
         if isinstance(found, DamagedError):
             return keys, None
         if found.identity != self._log.state.drawn_identity:
@@ -147,9 +152,9 @@ class BackupMirror:
         return keys, found
 
     def _write(self, current: BackupList, earlier: list[str]) -> None:
-        self._store.put(key_after(earlier), current.encode())
+        self._store.put(next_backup_list_key(earlier), current.encode())
         # Ignore failures to delete old lists, because deleting may be forbidden and old lists do no
         # harm.
         with suppress(StoreError):
-            for each in earlier[:DELETIONS_MAX]:
+            for each in earlier[:OLD_LIST_DELETIONS_MAX]:
                 self._store.delete(each)

@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from kingbus.archive.archived_file import CATALOGUE, ENTRY_BYTES_MAX, ArchivedFile
-from kingbus.archive.chunks import read_twice
+from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, ENTRY_BYTES_MAX, ArchivedFile
+from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.errors import DamagedError, FormerKeyError, StoreError
-from kingbus.archive.pieces import PIECES, Pieces, after_file, find_pieces
+from kingbus.archive.pieces import PIECES_KEY_PREFIX, Pieces, find_pieces, key_after_file_pieces
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -73,7 +73,7 @@ class Catalogue:
         used = set(self._keys)
         locked = dict(self.locked)
         known = used.union(self.damaged, locked)
-        listed = self.store.names(CATALOGUE)
+        listed = self.store.names(CATALOGUE_KEY_PREFIX)
         if len(used) > 1 and used.isdisjoint(listed) and self.store.size(max(used)) is None:
             # Report an archive that is suddenly empty as unavailable. Otherwise replicas would be
             # told that their files are purged, and would not reconnect.
@@ -109,7 +109,7 @@ class Catalogue:
         StoreError.
         """
         read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
-        return read_twice(read, partial(ArchivedFile.decode, key=key))
+        return read_with_retry_on_damage(read, partial(ArchivedFile.decode, key=key))
 
     def _load_pieces(self, entered: Collection[int]) -> list[LoadedObject]:
         """Load the binlog files that are archived only in parts (pieces), starting at the first
@@ -119,24 +119,24 @@ class Catalogue:
         while last + 1 in entered:
             last += 1
         before = dict(self._in_pieces)
-        listed = find_pieces(self.store.names(PIECES, after_file(last)))
+        listed = find_pieces(self.store.names(PIECES_KEY_PREFIX, key_after_file_pieces(last)))
         now = {pieces.ordinal: pieces for pieces in listed}
         found: list[LoadedObject] = []
         for ordinal in sorted({*before, *now}):
             known, pieces = before.get(ordinal), now.get(ordinal)
             if known is not None and known.pieces is not None and ordinal > last:
-                pieces = self._with_unlisted(pieces, known.pieces)
+                pieces = self._add_unlisted_pieces(pieces, known.pieces)
                 if pieces == known.pieces:
                     continue
-            key = f"{PIECES}{ordinal:010}"
+            key = f"{PIECES_KEY_PREFIX}{ordinal:010}"
             try:
-                file = ArchivedFile.of_pieces(self.store, pieces, known) if pieces else None
+                file = ArchivedFile.load_from_pieces(self.store, pieces, known) if pieces else None
                 found.append((key, LoadedPieces(ordinal=ordinal, file=file, known=known)))
             except (DamagedError, FormerKeyError) as error:
                 found.append((key, error))
         return found
 
-    def _with_unlisted(self, listed: Pieces | None, known: Pieces) -> Pieces:
+    def _add_unlisted_pieces(self, listed: Pieces | None, known: Pieces) -> Pieces:
         """Return the listed pieces, plus any known pieces that still exist although an incomplete
         listing omits them.
         """
@@ -166,7 +166,7 @@ class Catalogue:
                 # Discard the loaded result if this node uploaded more of the file during the load,
                 # because the result is then stale.
                 if self._in_pieces.get(file.ordinal) is file.known:
-                    self.take_pieces(file.ordinal, file.file)
+                    self.update_cached_pieces(file.ordinal, file.file)
             elif file is not None:
                 self._keys[key] = file.row.ordinal
                 self._files[file.row.ordinal] = file
@@ -195,7 +195,7 @@ class Catalogue:
             hint="add that key to the key file, or ask only for later transactions",
         )
 
-    def take_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
+    def update_cached_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
         """Replace the cached description of a binlog file that is archived only in parts (pieces),
         or remove the description if `file` is None.
         """

@@ -14,8 +14,15 @@ import trio
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedError, StoreError
-from kingbus.archive.extended_log import ExtendedState
-from kingbus.archive.verify import Fault, FileCheck, by_name, faults_of, gap_to_log, is_changed
+from kingbus.archive.extended_log import StateWithArchive
+from kingbus.archive.verify import (
+    Fault,
+    FileCheck,
+    find_catalogue_faults,
+    find_gap_before_local_log,
+    index_files_by_name,
+    was_deleted_or_replaced,
+)
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.machine import Runner
 from kingbus.relay.channel_log import ChannelLog
@@ -51,7 +58,7 @@ class ArchiveChecks:
         refresh: Callable[[], Awaitable[None]],
     ) -> None:
         self._log = log
-        self._state = ExtendedState(lambda: log.state, catalogue)
+        self._state = StateWithArchive(lambda: log.state, catalogue)
         self._catalogue = catalogue
         self._runner = runner
         self._refresh = refresh
@@ -64,7 +71,7 @@ class ArchiveChecks:
         """
         return self._state.purged
 
-    def complete_backup(self) -> str | None:
+    def backup_covering_purged(self) -> str | None:
         """Return the name of a registered backup that contains all purged transactions.
 
         Returns None if there is no such backup, or if no GTIDs are purged: without GTIDs,
@@ -78,9 +85,9 @@ class ArchiveChecks:
         """Return the archived files and the faults found in the catalogue. Raises StoreError."""
         async with self._one:
             await self._refresh()
-            faults = await self._runner(lambda: list(faults_of(self._catalogue)))
+            faults = await self._runner(lambda: list(find_catalogue_faults(self._catalogue)))
             files = self._catalogue.files()
-            return files, [*faults, *gap_to_log(files, self._log.state.files)]
+            return files, [*faults, *find_gap_before_local_log(files, self._log.state.files)]
 
     async def check(self, name: str, chunk: int) -> PartCheckResult | None:
         """Verify part of a file, starting at this chunk; return None if the file or chunk does not
@@ -89,15 +96,15 @@ class ArchiveChecks:
         Raises StoreError.
         """
         async with self._one:
-            file = by_name(self._catalogue.files()).get(name)
+            file = index_files_by_name(self._catalogue.files()).get(name)
             if file is None or chunk > len(file.chunks):
                 return None
             running = self._running
             if running is None or running.file != file or running.next_chunk != chunk:
                 running = self._running = FileCheck(file, next_chunk=chunk)
-            return await self._check(running)
+            return await self._verify_next_chunks(running)
 
-    async def _check(self, running: FileCheck) -> PartCheckResult:
+    async def _verify_next_chunks(self, running: FileCheck) -> PartCheckResult:
         size, end = 0, trio.current_time() + PART_SECONDS
         try:
             while not running.is_done and (not size or trio.current_time() < end):
@@ -105,8 +112,10 @@ class ArchiveChecks:
         except (DamagedError, StoreError) as error:
             self._running = None
             await self._refresh()
-            if is_changed(self._catalogue, running.file):
-                is_there = running.file.row.served_name in by_name(self._catalogue.files())
+            if was_deleted_or_replaced(self._catalogue, running.file):
+                is_there = running.file.row.served_name in index_files_by_name(
+                    self._catalogue.files()
+                )
                 return PartCheckResult(size=size, next_chunk=0 if is_there else None)
             if isinstance(error, StoreError):
                 raise

@@ -17,7 +17,7 @@ CHUNK_BYTES: Final = 4 << 20
 at any chunk.
 """
 ZSTD_LEVEL: Final = 3
-SUFFIXES: Final = {"none": "", "zstd": ".zst"}
+COMPRESSION_SUFFIXES: Final = {"none": "", "zstd": ".zst"}
 _T = TypeVar("_T")
 
 
@@ -28,7 +28,7 @@ def pack(chunk: bytes, compression: str) -> bytes:
     return zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_checksum=True).compress(chunk)
 
 
-def unpack(data: bytes, compression: str, size: int) -> bytes:
+def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
     """Decompress a stored chunk. Raises DamagedError if the result does not have `size` bytes."""
     try:
         chunk = data
@@ -45,7 +45,7 @@ def unpack(data: bytes, compression: str, size: int) -> bytes:
     return chunk
 
 
-def read_twice(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
+def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
     """Call `read` and return `use(data)`. If `use` reports damage, read the data once more.
 
     Raises DamagedError if both reads gave the same bytes. Raises StoreError if they differ and both

@@ -18,47 +18,49 @@ from kingbus.archive.errors import DamagedError
 from kingbus.crc import crc32
 from kingbus.security.secrets import ClusterSecret
 
-MAGIC: Final = b"\x89KBARC1\n"
+ENCRYPTED_OBJECT_MAGIC: Final = b"\x89KBARC1\n"
 HEADER_BYTES: Final = 36
 BLOCK_BYTES: Final = 64 << 10
 """The plaintext size of a block. The last block of an object is always shorter, and may be
 empty.
 """
-_ADDED_BYTES: Final = 17
+_BLOCK_OVERHEAD_BYTES: Final = 17
 """The overhead of an encrypted block: the authentication tag, and one byte that marks the last
 block.
 """
-STORED_BLOCK_BYTES: Final = BLOCK_BYTES + _ADDED_BYTES
-_KEY_ID: Final = slice(8, 16)
-_CRC_AT: Final = 32
+STORED_BLOCK_BYTES: Final = BLOCK_BYTES + _BLOCK_OVERHEAD_BYTES
+_HEADER_KEY_ID_SLICE: Final = slice(8, 16)
+_HEADER_CRC_OFFSET: Final = 32
 
 
 def is_encrypted(start: bytes) -> bool:
     """Return whether an object with these first bytes is encrypted, even if its magic number is
     damaged.
     """
-    return start.startswith(MAGIC) or _is_intact(MAGIC + start[len(MAGIC) : HEADER_BYTES])
+    return start.startswith(ENCRYPTED_OBJECT_MAGIC) or _has_valid_header_crc(
+        ENCRYPTED_OBJECT_MAGIC + start[len(ENCRYPTED_OBJECT_MAGIC) : HEADER_BYTES]
+    )
 
 
-def key_id_in(start: bytes, name: str) -> str:
+def read_key_id(start: bytes, name: str) -> str:
     """Return the id of the encryption key from an object's header.
 
     Raises DamagedError if the header's checksum is wrong, so that damage is not mistaken for an
     unknown key.
     """
-    if not _is_intact(start):
+    if not _has_valid_header_crc(start):
         raise DamagedError(f"{name}: its header is not what was archived")
-    return start[_KEY_ID].hex()
+    return start[_HEADER_KEY_ID_SLICE].hex()
 
 
-def content_size(stored: int) -> int:
+def plaintext_size(stored: int) -> int:
     """Return the plaintext size of an encrypted object that occupies `stored` bytes."""
     blocks, rest = divmod(max(0, stored - HEADER_BYTES), STORED_BLOCK_BYTES)
-    return blocks * BLOCK_BYTES + max(0, rest - _ADDED_BYTES)
+    return blocks * BLOCK_BYTES + max(0, rest - _BLOCK_OVERHEAD_BYTES)
 
 
-def _is_intact(start: bytes) -> bool:
-    return start[_CRC_AT:HEADER_BYTES] == crc32(start[:_CRC_AT]).to_bytes(4)
+def _has_valid_header_crc(start: bytes) -> bool:
+    return start[_HEADER_CRC_OFFSET:HEADER_BYTES] == crc32(start[:_HEADER_CRC_OFFSET]).to_bytes(4)
 
 
 def _derive_key(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
@@ -74,13 +76,13 @@ class ObjectCipher:
         self._siv = AESSIV(_derive_key(key, b"blocks " + header, 64))
 
     @classmethod
-    def for_content(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
+    def for_new_object(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
         """Create the cipher for a new object. `start` must contain at least the plaintext of the
         first block.
         """
         named = name.encode() + b"\0" + start[:BLOCK_BYTES]
         object_id = hmac.digest(_derive_key(key, b"object id", 32), named, "sha256")[:16]
-        fields = MAGIC + bytes.fromhex(key.key_id) + object_id
+        fields = ENCRYPTED_OBJECT_MAGIC + bytes.fromhex(key.key_id) + object_id
         return cls(key, name, fields + crc32(fields).to_bytes(4))
 
     def encrypt(self, number: int, content: bytes) -> bytes:
@@ -95,7 +97,7 @@ class ObjectCipher:
         found, left = [], memoryview(stored)
         for number in numbers:
             block, left = left[:STORED_BLOCK_BYTES], left[STORED_BLOCK_BYTES:]
-            if len(block) < _ADDED_BYTES:
+            if len(block) < _BLOCK_OVERHEAD_BYTES:
                 raise DamagedError(f"{self._name} is cut off before block {number}")
             try:
                 opened = self._siv.decrypt(block, self._associated_data(number))
@@ -112,7 +114,7 @@ class ObjectCipher:
         return [self._name.encode(), number.to_bytes(8)]
 
 
-class Encryption:
+class ObjectEncryptor:
     """Encrypts one object incrementally. The plaintext may be passed in parts of any size."""
 
     def __init__(self, key: ClusterSecret, name: str) -> None:
@@ -128,7 +130,7 @@ class Encryption:
         end = (len(content) // BLOCK_BYTES + is_end) * BLOCK_BYTES
         for at in range(0, end, BLOCK_BYTES):
             if self._cipher is None:
-                self._cipher = ObjectCipher.for_content(self._key, self._name, content)
+                self._cipher = ObjectCipher.for_new_object(self._key, self._name, content)
                 stored.append(self._cipher.header)
             stored.append(self._cipher.encrypt(self._number, content[at : at + BLOCK_BYTES]))
             self._number += 1

@@ -17,44 +17,55 @@ from typing import Final
 import trio
 
 from kingbus import metrics
-from kingbus.archive.archived_file import CATALOGUE, FILES, ArchivedFile, entry_key
-from kingbus.archive.archiver import REFRESH_SECONDS
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
+from kingbus.archive.archived_file import (
+    CATALOGUE_KEY_PREFIX,
+    FILES_KEY_PREFIX,
+    ArchivedFile,
+    entry_key,
+)
+from kingbus.archive.archiver import CATALOGUE_REFRESH_SECONDS
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.chunks import SUFFIXES
-from kingbus.archive.keep_policy import Excess, Reason, RetentionLimits, excess, outdated
-from kingbus.archive.pieces import PIECES, find_pieces
+from kingbus.archive.chunks import COMPRESSION_SUFFIXES
+from kingbus.archive.keep_policy import (
+    OverLimitReport,
+    RetentionLimits,
+    RetentionReason,
+    explain_over_limit,
+    outdated,
+)
+from kingbus.archive.pieces import PIECES_KEY_PREFIX, find_pieces
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.state.recoveries import needs_of_recoveries
+from kingbus.state.recoveries import list_recovery_retention_needs
 from kingbus.state.retention import RetentionClock
 
 POLL_SECONDS: Final = 5.0
-OBJECTS_AFTER_SECONDS: Final = 2 * REFRESH_SECONDS + 5
+OBJECT_DELETION_DELAY_SECONDS: Final = 2 * CATALOGUE_REFRESH_SECONDS + 5
 """The delay between deleting a catalogue entry and deleting the file's objects, which lets all
 members notice the deletion.
 """
-SWEEP_PAUSE_SECONDS: Final = REFRESH_SECONDS
+ORPHAN_SEARCH_PAUSE_SECONDS: Final = CATALOGUE_REFRESH_SECONDS
 """The minimum pause between two searches for objects to delete, because each search lists the whole
 store.
 """
-EXCESS_SECONDS: Final = 60.0
+OVER_LIMIT_REPORT_SECONDS: Final = 60.0
 """How long the archive must stay over its limit before the status reports the excess."""
-ENTRIES_AT_ONCE: Final = 100
+ENTRY_DELETIONS_PER_ROUND: Final = 100
 """The maximum number of entries deleted before checking again which files are being read."""
-ABANDONED_SECONDS: Final = 2 * 86400.0
+ABANDONED_UPLOAD_AGE_SECONDS: Final = 2 * 86400.0
 """The age after which an unfinished upload counts as abandoned and is aborted."""
-TIDY_SECONDS: Final = 86400.0
+CLEANUP_INTERVAL_SECONDS: Final = 86400.0
 """The interval between two searches for abandoned uploads and orphaned objects."""
 
 _log = get_logger("archive")
 
 
 class _GracePeriods:
-    """Tracks which files have had no catalogue entry for `OBJECTS_AFTER_SECONDS`, so that their
-    objects can be deleted.
+    """Tracks which files have had no catalogue entry for `OBJECT_DELETION_DELAY_SECONDS`, so that
+    their objects can be deleted.
 
     Entries are deleted oldest first, so it is enough to remember when the oldest entry changed. A
     later deletion never extends the grace period of an earlier deletion.
@@ -81,10 +92,10 @@ class _GracePeriods:
             _, self.over_before = self._running.popleft()
         self.over_before = min(self.over_before, oldest)
         if oldest > (self._running[-1][1] if self._running else self.over_before):
-            self._running.append((now + OBJECTS_AFTER_SECONDS, oldest))
+            self._running.append((now + OBJECT_DELETION_DELAY_SECONDS, oldest))
 
 
-class Housekeeping:
+class ArchiveCleaner:
     """Deletes old files from the archive.
 
     `refresh` reads the catalogue's changes. `read` returns the names or keys of the files that any
@@ -117,7 +128,7 @@ class Housekeeping:
         self._clock = clock
         self._calendar = RetentionClock()
         self._has_warned_of_unknown = False
-        self._excess: Excess | None = None
+        self._excess: OverLimitReport | None = None
         self._excess_since = 0.0
         self._next_poll_at = 0.0
         self._next_abort_at = 0.0
@@ -129,13 +140,17 @@ class Housekeeping:
         self._swept_at = -math.inf
 
     @property
-    def lasting_excess(self) -> Excess | None:
-        """The reason why the archive has been over its limit for at least `EXCESS_SECONDS`, if it
-        has. Always None on a follower.
+    def lasting_over_limit_reason(self) -> OverLimitReport | None:
+        """The reason why the archive has been over its limit for at least
+        `OVER_LIMIT_REPORT_SECONDS`, if it has. Always None on a follower.
         """
         if self._excess is None or not self._leads():
             return None
-        return self._excess if trio.current_time() >= self._excess_since + EXCESS_SECONDS else None
+        return (
+            self._excess
+            if trio.current_time() >= self._excess_since + OVER_LIMIT_REPORT_SECONDS
+            else None
+        )
 
     async def poll(self) -> None:
         """Run `step` if the poll interval has passed. The interval is longer while a reader blocks
@@ -143,7 +158,7 @@ class Housekeeping:
         """
         if trio.current_time() >= self._next_poll_at:
             is_held_up = await self.step()
-            pause = REFRESH_SECONDS if is_held_up else POLL_SECONDS
+            pause = CATALOGUE_REFRESH_SECONDS if is_held_up else POLL_SECONDS
             self._next_poll_at = trio.current_time() + pause
 
     async def step(self) -> bool:
@@ -152,7 +167,7 @@ class Housekeeping:
         """
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
-        if is_known and not self._keep.is_all:
+        if is_known and not self._keep.keeps_everything:
             # Followers track the grace periods too, so that a new leader need not wait again before
             # it deletes data.
             self._update_grace_periods()
@@ -160,11 +175,11 @@ class Housekeeping:
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
         await self._abort_uploads()
-        if self._keep.is_all:
+        if self._keep.keeps_everything:
             return False
         has_unknown_backups = UNKNOWN_BACKUPS_NAME in self._log.state.backups
         if has_unknown_backups and not self._has_warned_of_unknown:
-            _log.warning(UNKNOWN_TEXT)
+            _log.warning(UNKNOWN_BACKUPS_WARNING)
         self._has_warned_of_unknown = has_unknown_backups
         if has_unknown_backups:
             # Do not report the archive as over its limit, because the status reports unknown
@@ -174,22 +189,22 @@ class Housekeeping:
         # Delete nothing while old catalogue entries cannot be decrypted, because deleting later
         # files would leave a gap.
         if self._catalogue.locked:
-            await self._note_excess(now, ())
+            await self._record_over_limit_reason(now, ())
             return False
         is_held_up = False
         names: Collection[str] | None = ()
-        if await self._outdated(now):
+        if await self._find_deletable_files(now):
             await self._require_own()
             # Read the catalogue again, because an earlier leader may have deleted the files by now.
             await self._refresh()
             names = await self._files_being_read()
-            files = await self._outdated(now, names) if names is not None else []
+            files = await self._find_deletable_files(now, names) if names is not None else []
             await self._delete_entries(files)
             self._update_grace_periods()
             is_held_up = not files
-        await self._note_excess(now, names)
+        await self._record_over_limit_reason(now, names)
         is_due = self._grace.over_before > self._swept_before
-        pause = SWEEP_PAUSE_SECONDS if is_due else TIDY_SECONDS
+        pause = ORPHAN_SEARCH_PAUSE_SECONDS if is_due else CLEANUP_INTERVAL_SECONDS
         if self._grace.over_before and trio.current_time() >= self._swept_at + pause:
             await self._delete_orphaned_objects()
         return is_held_up
@@ -198,9 +213,11 @@ class Housekeeping:
         if trio.current_time() < self._next_abort_at:
             return
         dropped = 0
-        for prefix in (FILES, PIECES, CATALOGUE):
-            dropped += await self._runner(self._store.drop_unfinished, prefix, ABANDONED_SECONDS)
-        self._next_abort_at = trio.current_time() + TIDY_SECONDS
+        for prefix in (FILES_KEY_PREFIX, PIECES_KEY_PREFIX, CATALOGUE_KEY_PREFIX):
+            dropped += await self._runner(
+                self._store.drop_unfinished, prefix, ABANDONED_UPLOAD_AGE_SECONDS
+            )
+        self._next_abort_at = trio.current_time() + CLEANUP_INTERVAL_SECONDS
         if dropped:
             _log.info("aborted uploads that nobody finished", uploads=dropped)
 
@@ -209,11 +226,13 @@ class Housekeeping:
         moment.
         """
         read = await self._read()
-        return None if read is None else {_name_of(each) for each in read}
+        return None if read is None else {_binlog_name_from_key(each) for each in read}
 
     # -- entries ----------------------------------------------------------------------------
 
-    async def _outdated(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
+    async def _find_deletable_files(
+        self, now: float, read: Collection[str] = ()
+    ) -> list[ArchivedFile]:
         state, files = self._log.state, self._catalogue.entries()
         if self._recovery_needing_oldest(files):
             return []
@@ -233,15 +252,17 @@ class Housekeeping:
         """Return the name of a point-in-time recovery that needs the oldest archived file, or "" if
         there is none.
         """
-        needs = needs_of_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
+        needs = list_recovery_retention_needs(
+            self._log.state.users, [each.row for each in files[:1]], 0
+        )
         return next((need.replica for need in needs), "")
 
-    async def _note_excess(self, now: float, read: Collection[str] | None) -> None:
+    async def _record_over_limit_reason(self, now: float, read: Collection[str] | None) -> None:
         """Record the reason why the archive is over its limit, if it is. `read` is the result of
         `_files_being_read`.
         """
         state, files = self._log.state, self._catalogue.entries()
-        obstacle: tuple[Reason, str] | None = None
+        obstacle: tuple[RetentionReason, str] | None = None
         if self._catalogue.locked:
             obstacle = "key", ""
         elif recovery := self._recovery_needing_oldest(files):
@@ -249,7 +270,7 @@ class Housekeeping:
         elif read is None:
             obstacle = "member", ""
         decide = partial(
-            excess,
+            explain_over_limit,
             files,
             self._keep,
             first_held=state.files[0].ordinal,
@@ -265,7 +286,7 @@ class Housekeeping:
         self._excess = found
 
     async def _delete_entries(self, files: list[ArchivedFile]) -> None:
-        for file in files[:ENTRIES_AT_ONCE]:
+        for file in files[:ENTRY_DELETIONS_PER_ROUND]:
             if not self._leads():
                 return
             await self._runner(self._store.delete, file.entry_key)
@@ -289,7 +310,7 @@ class Housekeeping:
         names = await self._files_being_read()
         if names is None:
             return
-        objects = await self._runner(self._objects)
+        objects = await self._runner(self._list_stored_objects)
         self._update_grace_periods()
         swept_before = self._grace.over_before
         for key, row in self._orphaned_objects(objects):
@@ -303,10 +324,10 @@ class Housekeeping:
                 await self._runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()
 
-    def _objects(self) -> dict[str, str]:
+    def _list_stored_objects(self) -> dict[str, str]:
         """List the keys of all stored files and pieces, each with the name of its binlog file."""
-        found = {key: _name_of(key) for key in self._store.names(FILES)}
-        for pieces in find_pieces(self._store.names(PIECES)):
+        found = {key: _binlog_name_from_key(key) for key in self._store.names(FILES_KEY_PREFIX)}
+        for pieces in find_pieces(self._store.names(PIECES_KEY_PREFIX)):
             found |= {pieces.key(piece): pieces.name for piece in pieces.all}
         return found
 
@@ -322,8 +343,8 @@ class Housekeeping:
                 yield key, FileRow(ordinal=ordinal, served_name=name)
 
 
-def _name_of(read: str) -> str:
+def _binlog_name_from_key(read: str) -> str:
     """Return a binlog file's name, given either that name or the key of the file's object."""
-    if not read.startswith(FILES):
+    if not read.startswith(FILES_KEY_PREFIX):
         return read
-    return read.removeprefix(FILES).removesuffix(SUFFIXES["zstd"])
+    return read.removeprefix(FILES_KEY_PREFIX).removesuffix(COMPRESSION_SUFFIXES["zstd"])

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import IO
 
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.durable_files import make_directory, sync_directory, without_others
+from kingbus.durable_files import make_directory, open_with_mode_0640, sync_directory
 
-_PARTIAL = ".partial"
-_NO_LINKS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
+_PARTIAL_FILE_SUFFIX = ".partial"
+_NO_HARD_LINK_ERRNOS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
 """The error numbers with which a file system reports that it cannot create a hard link."""
 
 
@@ -26,7 +26,7 @@ class DirectoryStore:
         process writes to them.
         """
         self._path = path
-        self._suffix = f".{owner}{_PARTIAL}"
+        self._suffix = f".{owner}{_PARTIAL_FILE_SUFFIX}"
         self._seen: set[str] = set()
         """The folders that have been seen to exist. kingbus never removes a folder, so a missing
         folder means that the disk is not mounted.
@@ -81,7 +81,11 @@ class DirectoryStore:
             if not folder.is_dir():
                 return []
             self._seen.add(prefix)
-            found = (prefix + each.name for each in folder.iterdir() if each.suffix != _PARTIAL)
+            found = (
+                prefix + each.name
+                for each in folder.iterdir()
+                if each.suffix != _PARTIAL_FILE_SUFFIX
+            )
             return sorted(key for key in found if key > after)
         except OSError as error:
             raise _store_error(folder, error) from error
@@ -99,7 +103,7 @@ class DirectoryStore:
             if not folder.is_dir():
                 return 0
             for each in folder.iterdir():
-                if each.suffix == _PARTIAL and each.stat().st_mtime < oldest:
+                if each.suffix == _PARTIAL_FILE_SUFFIX and each.stat().st_mtime < oldest:
                     each.unlink()
                     dropped += 1
         except OSError as error:
@@ -141,8 +145,8 @@ class DirectoryUpload:
         end = self._at + len(data)
         try:
             mode = "r+b" if self._present else "w+b"
-            with open(self._partial, mode, opener=without_others) as opened:
-                is_there = self._has(opened, data)
+            with open(self._partial, mode, opener=open_with_mode_0640) as opened:
+                is_there = self._already_contains(opened, data)
                 # Always rewrite the last part that is present. Earlier parts were synced, but after
                 # a failed sync the last part may exist only in memory, although the kernel
                 # considers it written.
@@ -158,7 +162,7 @@ class DirectoryUpload:
         self._present = max(self._present, end) if is_there else end
         return not is_there
 
-    def _has(self, opened: IO[bytes], data: bytes) -> bool:
+    def _already_contains(self, opened: IO[bytes], data: bytes) -> bool:
         if self._present < self._at + len(data):
             return False
         opened.seek(self._at)
@@ -182,7 +186,7 @@ class DirectoryUpload:
         try:
             os.link(self._partial, self._path)
         except OSError as error:
-            if error.errno not in _NO_LINKS:
+            if error.errno not in _NO_HARD_LINK_ERRNOS:
                 raise
             if self._path.exists():
                 raise FileExistsError from None

@@ -19,7 +19,7 @@ from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedError, StoreError
-from kingbus.archive.extended_log import ExtendedLog, ExtendedState
+from kingbus.archive.extended_log import LogWithArchive, StateWithArchive
 from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
@@ -28,9 +28,9 @@ from kingbus.mysql import errors
 from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.ended_log import EndedState
+from kingbus.relay.ended_log import PointInTimeState
 from kingbus.replicas.dump.dump import run_dump
-from kingbus.replicas.dump.mariadb_start import begins_after
+from kingbus.replicas.dump.mariadb_start import needs_events_before_file
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.start import DumpStart
@@ -39,11 +39,11 @@ from kingbus.replicas.server.context import Dumper
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.state.gaps import purged_before_first_file
 
-DUMPS_MAX: Final = 16
+ARCHIVE_DUMPS_MAX: Final = 16
 """The maximum number of simultaneous dumps from the archive. Each keeps a chunk and a few batches
 (20 MB) in memory, and runs in the node's own process.
 """
-RETRY_FOR_SECONDS: Final = 30.0
+STORE_RETRY_TIMEOUT_SECONDS: Final = 30.0
 """How long an unavailable store is retried while a replica waits. The replica receives nothing
 meanwhile, so the time is also capped at its heartbeat period; replicas time out only after a
 multiple of that period.
@@ -53,7 +53,7 @@ RETRY_SECONDS_MIN: Final = 0.1
 short heartbeat period.
 """
 RETRY_SECONDS_MAX: Final = 1.0
-FRESH_SECONDS: Final = 5.0
+CATALOGUE_FRESH_SECONDS: Final = 5.0
 """If a dump's start is not in the catalogue, the catalogue is read again, unless the last read is
 more recent than this.
 """
@@ -76,8 +76,8 @@ class ArchiveDumper:
         refresh: Callable[[], Awaitable[None]],
         dumper: Dumper,
         identity: ServedIdentity,
-        dumps_max: int = DUMPS_MAX,
-        retry_for_seconds: float = RETRY_FOR_SECONDS,
+        dumps_max: int = ARCHIVE_DUMPS_MAX,
+        retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS,
     ) -> None:
         self._log = log
         self._catalogue = catalogue
@@ -87,7 +87,7 @@ class ArchiveDumper:
         self._identity = identity
         self._free = dumps_max
         self._retry_for_seconds = retry_for_seconds
-        self.state = ExtendedState(lambda: log.state, catalogue)
+        self.state = StateWithArchive(lambda: log.state, catalogue)
         """The relay state as replicas see it, including archived files."""
 
     def files(self) -> list[FileRow]:
@@ -104,34 +104,34 @@ class ArchiveDumper:
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
         if request.tables is not None:
-            request = replace(request, second_reader=partial(self._extended_log, request))
+            request = replace(request, second_reader=partial(self._open_log_with_archive, request))
         if not await self._needs_archive(request):
-            with self._as_refusals():
+            with self._translate_archive_errors():
                 await self._dumper(request, sink=sink, progress=progress)
             return
         if not self._free:
-            raise _retry_later("the limit of dumps from the archive is reached")
+            raise _build_retryable_error("the limit of dumps from the archive is reached")
         self._free -= 1
         try:
-            await self._serve(request, sink=sink, progress=progress)
+            await self._serve_from_archive(request, sink=sink, progress=progress)
         finally:
             self._free += 1
 
-    async def _serve(
+    async def _serve_from_archive(
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
         def passed() -> None:
             progress.is_outside_log = False
 
         progress.is_outside_log = True
-        log = self._extended_log(request, passed)
-        with self._as_refusals():
+        log = self._open_log_with_archive(request, passed)
+        with self._translate_archive_errors():
             await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
 
-    def _extended_log(
+    def _open_log_with_archive(
         self, request: DumpRequest, passed: Callable[[], None] = lambda: None
-    ) -> ExtendedLog:
-        return ExtendedLog(
+    ) -> LogWithArchive:
+        return LogWithArchive(
             self._log,
             self._catalogue,
             refresh=partial(self._with_retries, self._refresh, request),
@@ -140,11 +140,11 @@ class ArchiveDumper:
         )
 
     @contextmanager
-    def _as_refusals(self) -> Iterator[None]:
+    def _translate_archive_errors(self) -> Iterator[None]:
         try:
             yield
         except StoreError as error:
-            raise _retry_later(f"the archive cannot be reached: {error}") from error
+            raise _build_retryable_error(f"the archive cannot be reached: {error}") from error
         except DamagedError as error:
             _log.error("the archive is damaged", error=error.explain())
             raise refused(errors.fatal_dump_error(f"the archive is damaged: {error}")) from error
@@ -157,11 +157,11 @@ class ArchiveDumper:
 
         The original error 1236 would stop the replica permanently.
         """
-        if error.stop is not errors.DumpStop.PURGED_MEANWHILE:
+        if error.stop is not errors.DumpStopReason.PURGED_MEANWHILE:
             return error
         if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
             return error
-        return _retry_later(
+        return _build_retryable_error(
             "the log was purged during the dump, which can continue from the archive"
         )
 
@@ -171,25 +171,25 @@ class ArchiveDumper:
         """Return whether a dump starts in an archived file. Raises DumpRefusedError if the archive
         cannot be read to find out.
         """
-        if not self._lies_before_log(request):
+        if not self._starts_before_local_log(request):
             return False
         if self._starts_in_archive(request):
             return True
         # The store's listing may be stale or incomplete, so read it twice. A replica stops
         # permanently if its file is found neither in the log nor in the archive.
-        for _ in range(0 if self._is_fresh() else 2):
+        for _ in range(0 if self._is_catalogue_fresh() else 2):
             try:
                 await self._with_retries(self._refresh, request)
             except StoreError as error:
-                raise _retry_later(f"the archive cannot be reached: {error}") from error
+                raise _build_retryable_error(f"the archive cannot be reached: {error}") from error
             if self._starts_in_archive(request):
                 return True
         if request.file_name or request.gtid_set is not None:
-            with self._as_refusals():
+            with self._translate_archive_errors():
                 self._catalogue.require_keys()
         return False
 
-    def _lies_before_log(self, request: DumpRequest) -> bool:
+    def _starts_before_local_log(self, request: DumpRequest) -> bool:
         """Return whether the dump asks for a file or for transactions that the node's log does not
         contain.
         """
@@ -199,7 +199,7 @@ class ArchiveDumper:
         if request.end is not None and state.file(request.end.ordinal) is None:
             return True
         if request.file_name:
-            return state.file_named(request.file_name) is None
+            return state.find_file_by_name(request.file_name) is None
         if request.gtid_set is None:
             # A dump that names neither a file nor a GTID set starts at the oldest file, which may
             # be in the archive.
@@ -208,24 +208,24 @@ class ArchiveDumper:
         # point-in-time recovery, whose end may lie before that decision.
         given_up = state.given_up if request.end is None else GtidSet()
         if isinstance(request.gtid_set, Position):
-            return begins_after(request.gtid_set, state.files[0], state, given_up)
+            return needs_events_before_file(request.gtid_set, state.files[0], state, given_up)
         return not request.gtid_set.contains(purged_before_first_file(state).subtract(given_up))
 
-    def _is_fresh(self) -> bool:
+    def _is_catalogue_fresh(self) -> bool:
         at = self._catalogue.read_at
-        return at is not None and trio.current_time() - at < FRESH_SECONDS
+        return at is not None and trio.current_time() - at < CATALOGUE_FRESH_SECONDS
 
     def _starts_in_archive(self, request: DumpRequest) -> bool:
         session = DumpSession(request, server_id=self._identity.server_id)
         end = request.end
         try:
             found = session.start(
-                self.state if end is None else EndedState(lambda: self.state, end)
+                self.state if end is None else PointInTimeState(lambda: self.state, end)
             )
         except DumpRefusedError as error:
             # Use the archive for a gap too: the log alone may not know the gap, so its error would
             # not name it.
-            return error.stop is errors.DumpStop.GAP_REACHED
+            return error.stop is errors.DumpStopReason.GAP_REACHED
         held = self._log.state.files
         return isinstance(found, DumpStart) and found.file.ordinal < held[0].ordinal
 
@@ -254,7 +254,7 @@ class ArchiveDumper:
             await trio.sleep(backoff.next())
 
 
-def _retry_later(why: str) -> DumpRefusedError:
+def _build_retryable_error(why: str) -> DumpRefusedError:
     """Build a refusal with error 1105 instead of 1236, so that the replica reconnects after its
     retry interval.
     """

@@ -12,18 +12,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from kingbus.archive.archived_file import CATALOGUE, FILES
-from kingbus.archive.backup_lists import BACKUPS
-from kingbus.archive.chunks import read_twice
+from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX
+from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX
+from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.cipher import (
     BLOCK_BYTES,
     HEADER_BYTES,
     STORED_BLOCK_BYTES,
-    Encryption,
     ObjectCipher,
-    content_size,
+    ObjectEncryptor,
     is_encrypted,
-    key_id_in,
+    plaintext_size,
+    read_key_id,
 )
 from kingbus.archive.errors import (
     ArchiveKeyError,
@@ -33,17 +33,22 @@ from kingbus.archive.errors import (
     StoreError,
 )
 from kingbus.archive.file_upload import PART_BYTES
-from kingbus.archive.pieces import PIECES
+from kingbus.archive.pieces import PIECES_KEY_PREFIX
 from kingbus.archive.store import Store, Upload
 from kingbus.security.secrets import ClusterSecret
 
-MARKERS: Final = "keys/"
-KEY_SETTING: Final = "archive.encrypt.key-file"
-_MARKER: Final = re.compile(rf"{MARKERS}(\d{{10}})-([0-9a-f]{{16}})")
+KEY_MARKERS_PREFIX: Final = "keys/"
+KEY_FILE_SETTING_NAME: Final = "archive.encrypt.key-file"
+_KEY_MARKER_PATTERN: Final = re.compile(rf"{KEY_MARKERS_PREFIX}(\d{{10}})-([0-9a-f]{{16}})")
 _MARKER_TEXT: Final = b"This archive is encrypted. The name of this object has the id of a key.\n"
-_CONTENT: Final = (CATALOGUE, FILES, PIECES, BACKUPS)
-_NEVER_CLEAR: Final = f"{MARKERS}never-clear"
-_NEVER_CLEAR_TEXT: Final = b"This archive was empty when it got its first key.\n"
+_CONTENT_KEY_PREFIXES: Final = (
+    CATALOGUE_KEY_PREFIX,
+    FILES_KEY_PREFIX,
+    PIECES_KEY_PREFIX,
+    BACKUPS_KEY_PREFIX,
+)
+_ALWAYS_ENCRYPTED_MARKER: Final = f"{KEY_MARKERS_PREFIX}never-clear"
+_ALWAYS_ENCRYPTED_TEXT: Final = b"This archive was empty when it got its first key.\n"
 
 
 class EncryptingStore:
@@ -61,7 +66,7 @@ class EncryptingStore:
         keys: ClusterSecret | None = None,
         *,
         reads_clear: bool | None = None,
-        origin: str = KEY_SETTING,
+        origin: str = KEY_FILE_SETTING_NAME,
     ) -> None:
         self._store = store
         self.keys = keys
@@ -75,26 +80,26 @@ class EncryptingStore:
 
     # -- keys -------------------------------------------------------------------------------
 
-    def _markers(self) -> list[tuple[int, str]]:
-        found = map(_MARKER.fullmatch, self._store.names(MARKERS))
+    def _list_key_markers(self) -> list[tuple[int, str]]:
+        found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(KEY_MARKERS_PREFIX))
         return [(int(each[1]), each[2]) for each in found if each is not None]
 
     def used_key_ids(self) -> list[str]:
         """Return the ids of all keys that the archive was ever written with."""
-        return [key_id for _, key_id in self._markers()]
+        return [key_id for _, key_id in self._list_key_markers()]
 
     def current_key_id(self) -> str:
         """Return the id of the key that writers must use; empty for an unencrypted archive."""
-        return max(self._markers(), default=(0, ""))[1]
+        return max(self._list_key_markers(), default=(0, ""))[1]
 
     def key_id_of(self, key: str) -> str | None:
         """Return the id of an object's encryption key: empty if the object is unencrypted, None if
         it does not exist. Raises DamagedError.
         """
-        header = self._header(key)
+        header = self._read_object_header(key)
         if header is None:
             return None
-        return key_id_in(header, key) if is_encrypted(header) else ""
+        return read_key_id(header, key) if is_encrypted(header) else ""
 
     def has_former_key(self, key: str) -> bool:
         """Return whether an object was written with anything other than the archive's current
@@ -110,20 +115,20 @@ class EncryptingStore:
             return
         # Cache whether the archive was encrypted from its start, in case the marker object that
         # says so is removed later.
-        self._is_never_clear()
-        held, names = self._key(current).key_ids, self._store.names(CATALOGUE)
+        self._was_always_encrypted()
+        held, names = self._key(current).key_ids, self._store.names(CATALOGUE_KEY_PREFIX)
         if set(self.used_key_ids()).issubset(held):
             # Check only the oldest catalogue entry, because it is unencrypted if any entry is.
             del names[1:]
         else:
-            names += self._store.names(PIECES)
+            names += self._store.names(PIECES_KEY_PREFIX)
         for name in names:
             # Ignore damaged entries here, because the catalogue reports them.
             with suppress(DamagedError):
                 if key_id := self.key_id_of(name):
                     self._key(key_id)
                 elif key_id is not None:
-                    self._allow_clear(name)
+                    self._require_plaintext_allowed(name)
 
     def key_for_writing(self) -> ClusterSecret | None:
         """Return the archive's newest key, or None for an unencrypted archive.
@@ -131,7 +136,7 @@ class EncryptingStore:
         If the first key of `keys` has never been used, write its marker, which makes it the newest
         key.
         """
-        keys, markers = self.keys, self._markers()
+        keys, markers = self.keys, self._list_key_markers()
         number, newest = max(markers, default=(0, ""))
         current = self._key(newest) if newest else None
         if keys is None or any(key_id == keys.key_id for _, key_id in markers):
@@ -140,11 +145,11 @@ class EncryptingStore:
             raise StoreError(obstacle)
         # A conflict is harmless: it means that another member has already recorded the new key.
         with suppress(ConflictError):
-            self._store.put(f"{MARKERS}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
+            self._store.put(f"{KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
             # Check for an empty archive only after writing the marker, which stops members that
             # lack the key.
-            if current is None and not any(map(self._store.names, _CONTENT)):
-                self._store.put(_NEVER_CLEAR, _NEVER_CLEAR_TEXT)
+            if current is None and not any(map(self._store.names, _CONTENT_KEY_PREFIXES)):
+                self._store.put(_ALWAYS_ENCRYPTED_MARKER, _ALWAYS_ENCRYPTED_TEXT)
         # If two members start at once with different keys, only the member whose key became current
         # may continue.
         return self._key(self.current_key_id() or keys.key_id)
@@ -165,12 +170,14 @@ class EncryptingStore:
             f"the archive {self.shown} is encrypted with key {key_id}, but {self._origin} {has}"
         )
 
-    def _is_never_clear(self) -> bool:
-        self._was_never_clear = self._was_never_clear or self._store.size(_NEVER_CLEAR) is not None
+    def _was_always_encrypted(self) -> bool:
+        self._was_never_clear = (
+            self._was_never_clear or self._store.size(_ALWAYS_ENCRYPTED_MARKER) is not None
+        )
         return self._was_never_clear
 
-    def _allow_clear(self, key: str) -> None:
-        if self._reads_clear is None and self._is_never_clear():
+    def _require_plaintext_allowed(self, key: str) -> None:
+        if self._reads_clear is None and self._was_always_encrypted():
             raise ArchiveKeyError(
                 f"{key} in {self.shown} is not encrypted, although the archive was from its start",
                 hint="find out who wrote it; if you trust it, set archive.encrypt.read-clear: true",
@@ -182,7 +189,7 @@ class EncryptingStore:
 
     # -- reading ----------------------------------------------------------------------------
 
-    def _header(self, key: str) -> bytes | None:
+    def _read_object_header(self, key: str) -> bytes | None:
         try:
             return self._store.get(key, 0, HEADER_BYTES)
         except StoreError:
@@ -194,10 +201,10 @@ class EncryptingStore:
         stored = self._store.size(key)
         if not stored or self.keys is None:
             return stored
-        header = self._header(key)
+        header = self._read_object_header(key)
         if header is None:
             return None
-        return content_size(stored) if is_encrypted(header) else stored
+        return plaintext_size(stored) if is_encrypted(header) else stored
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         if self.keys is None:
@@ -208,11 +215,11 @@ class EncryptingStore:
                 return found
         # Headers are not cached, because an object may be deleted and archived again.
         read = partial(self._read_stored_range, key, start, size_max)
-        return read_twice(read, partial(self._decrypt_range, key, start, size_max))
+        return read_with_retry_on_damage(read, partial(self._decrypt_range, key, start, size_max))
 
     def _read_stored_range(self, key: str, start: int, size_max: int) -> bytes:
         """Read an object's header, followed by the stored bytes that cover this plaintext range."""
-        blocks = _blocks(start, size_max)
+        blocks = _blocks_covering_range(start, size_max)
         size = len(blocks) * STORED_BLOCK_BYTES
         if not blocks.start:
             return self._store.get(key, 0, HEADER_BYTES + size)
@@ -222,12 +229,12 @@ class EncryptingStore:
         return header + self._store.get(key, HEADER_BYTES + blocks.start * STORED_BLOCK_BYTES, size)
 
     def _decrypt_range(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
-        header, blocks = stored[:HEADER_BYTES], _blocks(start, size_max)
+        header, blocks = stored[:HEADER_BYTES], _blocks_covering_range(start, size_max)
         if not is_encrypted(header):
-            self._allow_clear(key)
+            self._require_plaintext_allowed(key)
             at = HEADER_BYTES if blocks.start else start
             return stored[at : at + size_max]
-        cipher = ObjectCipher(self._key(key_id_in(header, key)), key, header)
+        cipher = ObjectCipher(self._key(read_key_id(header, key)), key, header)
         if blocks.start and len(stored) == HEADER_BYTES:
             # The range lies beyond the stored bytes. Decrypt the last block to verify that the
             # object is not truncated.
@@ -243,7 +250,7 @@ class EncryptingStore:
     def put(self, key: str, data: bytes) -> None:
         secret = self.key_for_writing()
         if secret is not None:
-            data = Encryption(secret, key).add(data, is_end=True)
+            data = ObjectEncryptor(secret, key).add(data, is_end=True)
         self._store.put(key, data)
 
     def upload(self, key: str) -> Upload:
@@ -257,7 +264,9 @@ class EncryptingStore:
                 raise StoreError(f"{key}: the archive's key has changed; restarting the upload")
 
         checked = _CheckedUpload(upload, check_key)
-        return checked if secret is None else _EncryptingUpload(checked, Encryption(secret, key))
+        return (
+            checked if secret is None else _EncryptingUpload(checked, ObjectEncryptor(secret, key))
+        )
 
     # The remaining methods pass calls on to the wrapped store unchanged.
 
@@ -275,7 +284,7 @@ class EncryptingStore:
         return self._store.drop_unfinished(prefix, older_than_seconds)
 
 
-def _blocks(start: int, size: int) -> range:
+def _blocks_covering_range(start: int, size: int) -> range:
     """Return the numbers of the blocks that cover a range plus one byte. The extra byte makes a
     read up to the end also verify the last block.
     """
@@ -304,22 +313,22 @@ class _EncryptingUpload:
     because all parts must have the same size.
     """
 
-    def __init__(self, upload: Upload, encryption: Encryption) -> None:
+    def __init__(self, upload: Upload, encryption: ObjectEncryptor) -> None:
         self._upload = upload
         self._encryption = encryption
         self._unsent = b""
 
     def put(self, data: bytes) -> bool:
-        sent = self._send(self._encryption.add(data))
+        sent = self._upload_full_parts(self._encryption.add(data))
         return any(sent) or not sent
 
     def finish(self) -> None:
-        self._send(self._encryption.add(b"", is_end=True))
+        self._upload_full_parts(self._encryption.add(b"", is_end=True))
         if self._unsent:
             self._upload.put(self._unsent)
         self._upload.finish()
 
-    def _send(self, stored: bytes) -> list[bool]:
+    def _upload_full_parts(self, stored: bytes) -> list[bool]:
         self._unsent += stored
         sent = []
         while len(self._unsent) >= PART_BYTES:

@@ -19,19 +19,23 @@ from typing import Final, TypeVar
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.file_stream import FileStream, ordinal_at, served_row
+from kingbus.archive.file_stream import (
+    FileStream,
+    copy_with_archive_indexes,
+    file_ordinal_for_index,
+)
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
-    INDEX_BASE,
+    ARCHIVED_ROW_INDEX_BASE,
     PacketFile,
     PurgedWhileReadingError,
-    Readable,
+    ReadableBinlog,
     Row,
     ServedState,
     Summary,
@@ -39,18 +43,18 @@ from kingbus.relay.served_rows import (
 from kingbus.state.by_position import has_only_gtids
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.gaps import missing_before
-from kingbus.state.rising_names import RisingNames
+from kingbus.state.rising_names import MonotonicFileNames
 
-ROWS_MIN: Final = 2
+ROWS_PER_READ_MIN: Final = 2
 """The minimum number of index rows (one per batch of events) that `read_rows` returns if that many
 exist. A binlog dump reads its current row again, so it needs two to advance.
 """
 
 _T = TypeVar("_T")
-_Batches = deque[tuple[Row, ServedBatch]]
+_IndexedBatchQueue = deque[tuple[Row, ServedBatch]]
 
 
-class ExtendedState:
+class StateWithArchive:
     """A live view of the relay state that also includes the archived files, as if they had never
     been purged.
     """
@@ -68,7 +72,10 @@ class ExtendedState:
 
     @property
     def files(self) -> Sequence[FileRow]:
-        return [*(served_row(file.row) for file in self.archived()), *self._live().files]
+        return [
+            *(copy_with_archive_indexes(file.row) for file in self.archived()),
+            *self._live().files,
+        ]
 
     @property
     def executed(self) -> GtidSet:
@@ -113,7 +120,7 @@ class ExtendedState:
         return self._live().source_uuids
 
     @property
-    def rising_names(self) -> RisingNames:
+    def rising_names(self) -> MonotonicFileNames:
         return self._live().rising_names
 
     def file(self, ordinal: int) -> FileRow | None:
@@ -122,43 +129,45 @@ class ExtendedState:
             return row
         held, archived = self._live().files, self._catalogue.file(ordinal)
         is_before = bool(held) and ordinal < held[0].ordinal
-        return served_row(archived.row) if archived is not None and is_before else None
+        return (
+            copy_with_archive_indexes(archived.row) if archived is not None and is_before else None
+        )
 
-    def file_named(self, served_name: str) -> FileRow | None:
-        row = self._live().file_named(served_name)
+    def find_file_by_name(self, served_name: str) -> FileRow | None:
+        row = self._live().find_file_by_name(served_name)
         if row is not None:
             return row
         ordinal = self._live().rising_names.ordinal(served_name)
         for file in self.archived():
             if file.row.served_name == served_name or file.row.ordinal == ordinal:
-                return served_row(file.row)
+                return copy_with_archive_indexes(file.row)
         return None
 
     def previous_gtids(self, row: FileRow) -> bytes:
         return row.previous_gtids or self._live().previous_gtids(row)
 
-    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
-        row = self._live().file_before(gtids)
+    def find_start_file_for_gtids(self, gtids: ReplicaGtids) -> FileRow | None:
+        row = self._live().find_start_file_for_gtids(gtids)
         if row is not None:
             return row
         earlier = list(takewhile(lambda file: gtids.contains(file.before), self.archived()))
-        return served_row(earlier[-1].row) if earlier else None
+        return copy_with_archive_indexes(earlier[-1].row) if earlier else None
 
-    def served_name_after(self, file: FileRow, name: str) -> str:
+    def get_next_served_file_name(self, file: FileRow, name: str) -> str:
         following = self.file(file.ordinal + 1)
         if following is not None and (following.epoch, following.name) == (file.epoch, name):
             return following.served_name
-        return self._live().served_name_after(file, name)
+        return self._live().get_next_served_file_name(file, name)
 
 
-class ExtendedLog:
-    """A `served_rows.Readable` that gives one dump the archived files followed by the node's
+class LogWithArchive:
+    """A `served_rows.ReadableBinlog` that gives one dump the archived files followed by the node's
     log.
     """
 
     def __init__(
         self,
-        live: Readable,
+        live: ReadableBinlog,
         catalogue: Catalogue,
         *,
         refresh: Callable[[], Awaitable[None]],
@@ -176,17 +185,17 @@ class ExtendedLog:
         self._catalogue = catalogue
         self._refresh = refresh
         self._fetch = fetch
-        self._state = ExtendedState(lambda: live.state, catalogue)
+        self._state = StateWithArchive(lambda: live.state, catalogue)
         # This is the archived file that is currently being read.
         self._file: ArchivedFile | None = None
         self._stream: FileStream | None = None
         self._next_chunk = 0
         # The window holds the event batches that are in memory. The first is the batch that the
         # dump is sending, which may belong to the previous file.
-        self._window: _Batches = deque()
+        self._window: _IndexedBatchQueue = deque()
 
     @property
-    def state(self) -> ExtendedState:
+    def state(self) -> StateWithArchive:
         return self._state
 
     @property
@@ -196,20 +205,24 @@ class ExtendedLog:
     def reading(self) -> AbstractContextManager[None]:
         return self._live.reading()
 
-    async def wait_beyond(self, visible: VisibleEnd) -> None:
-        await self._live.wait_beyond(visible)
+    async def wait_for_new_events(self, visible: VisibleEnd) -> None:
+        await self._live.wait_for_new_events(visible)
 
     def stored(self, row: Row) -> PacketFile | None:
         """Return where a batch of events is stored on the local disk, or None if the batch comes
         from the archive.
         """
-        return self._live.stored(row) if row.index < INDEX_BASE else None
+        return self._live.stored(row) if row.index < ARCHIVED_ROW_INDEX_BASE else None
 
-    def summary_of(self, file: FileRow) -> Summary | None:
+    def get_file_summary(self, file: FileRow) -> Summary | None:
         """Return the function that summarizes an archived file from its entry; None for a file in
         the node's log.
         """
-        archived = self._catalogue.file(file.ordinal) if file.first_index >= INDEX_BASE else None
+        archived = (
+            self._catalogue.file(file.ordinal)
+            if file.first_index >= ARCHIVED_ROW_INDEX_BASE
+            else None
+        )
         return None if archived is None else archived.summary
 
     async def in_thread(self, function: Callable[[], _T]) -> _T:
@@ -231,25 +244,25 @@ class ExtendedLog:
         same events into different batches.
         """
         index = after_index + 1
-        if index < INDEX_BASE:
+        if index < ARCHIVED_ROW_INDEX_BASE:
             held = self._live.state.files
             if not held or index < held[0].first_index:
                 raise PurgedWhileReadingError("the part of the log that was being read is purged")
             self._passed()
             return await self._live.read_rows(after_index, limit, join_after=join_after)
         if self._file is None:
-            self._open_at(index)
-        self._drop_before(index)
+            self._open_file_at_index(index)
+        self._drop_batches_before(index)
         while True:
-            await self._fill()
+            await self._fill_batch_window()
             rows = [row for row, _ in self._window][:limit]
             # One index row is enough for a caller that asks for all rows to be merged, because that
             # caller does not read its current row again. It may not need the next file.
-            if len(rows) >= ROWS_MIN or (rows and join_after == after_index):
+            if len(rows) >= ROWS_PER_READ_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._next_archived_file()
             if following is not None:
-                self._continue_with(following)
+                self._switch_to_file(following)
                 continue
             held_rows = await self._first_rows_in_log(limit)
             if held_rows:
@@ -286,7 +299,7 @@ class ExtendedLog:
         archived = self._catalogue.file(file.ordinal)
         if archived is None:
             return None
-        self._open(archived)
+        self._open_archived_file(archived)
         best: Row | None = None
         while True:
             for row, _ in self._window:
@@ -297,66 +310,70 @@ class ExtendedLog:
                 if position < row.row.end_position:
                     return best
             if best is not None:
-                self._drop_before(best.index)
-            if not await self._load():
+                self._drop_batches_before(best.index)
+            if not await self._load_next_chunk():
                 return best
 
     # -- batches ----------------------------------------------------------------------------
 
     async def read_batch(self, row: Row) -> ServedBatch:
-        if row.index < INDEX_BASE:
+        if row.index < ARCHIVED_ROW_INDEX_BASE:
             return await self._live.read_batch(row)
         found = self._batch_in_window(row.index)
         if found is None:
-            assert row.row.start_position == FIRST_POSITION, "rows of the window are asked for"
-            found = await self._first_batch(row.index)
+            assert row.row.start_position == FIRST_EVENT_POSITION, (
+                "rows of the window are asked for"
+            )
+            found = await self._read_first_batch(row.index)
         return found
 
     async def read_start(self, file: FileRow) -> ServedBatch:
-        if file.first_index < INDEX_BASE:
+        if file.first_index < ARCHIVED_ROW_INDEX_BASE:
             return await self._live.read_start(file)
-        return self._batch_in_window(file.first_index) or await self._first_batch(file.first_index)
+        return self._batch_in_window(file.first_index) or await self._read_first_batch(
+            file.first_index
+        )
 
-    async def _first_batch(self, index: int) -> ServedBatch:
-        self._open_at(index)
-        await self._fill()
+    async def _read_first_batch(self, index: int) -> ServedBatch:
+        self._open_file_at_index(index)
+        await self._fill_batch_window()
         return self._window[0][1]
 
     def _batch_in_window(self, index: int) -> ServedBatch | None:
         return next((batch for row, batch in self._window if row.index == index), None)
 
-    def _open_at(self, index: int) -> None:
-        file = self._catalogue.file(ordinal_at(index))
+    def _open_file_at_index(self, index: int) -> None:
+        file = self._catalogue.file(file_ordinal_for_index(index))
         assert file is not None, "what was in the catalogue stays there"
-        self._open(file)
+        self._open_archived_file(file)
 
     # -- the window -------------------------------------------------------------------------
 
-    def _open(self, file: ArchivedFile) -> None:
+    def _open_archived_file(self, file: ArchivedFile) -> None:
         """Start reading an archived file from its beginning, unless the events in memory already
         start there.
         """
         if self._window and _is_first_row(self._window[0][0], file):
             return
         self._window.clear()
-        self._continue_with(file)
+        self._switch_to_file(file)
 
-    def _continue_with(self, file: ArchivedFile) -> None:
+    def _switch_to_file(self, file: ArchivedFile) -> None:
         stream = FileStream(file, gtid_mode=has_only_gtids(self._live.state.source))
         self._file, self._stream, self._next_chunk = file, stream, 0
 
-    async def _fill(self) -> None:
-        """Load events from the archived file until `ROWS_MIN` batches are in memory or the file
-        ends.
+    async def _fill_batch_window(self) -> None:
+        """Load events from the archived file until `ROWS_PER_READ_MIN` batches are in memory or the
+        file ends.
         """
-        while len(self._window) < ROWS_MIN and await self._load():
+        while len(self._window) < ROWS_PER_READ_MIN and await self._load_next_chunk():
             pass
 
-    def _drop_before(self, index: int) -> None:
+    def _drop_batches_before(self, index: int) -> None:
         while self._window and self._window[0][0].index < index:
             self._window.popleft()
 
-    async def _load(self) -> bool:
+    async def _load_next_chunk(self) -> bool:
         """Fetch the next chunk of the current archived file and keep its events in memory. Return
         False at the end of the file.
         """
@@ -377,4 +394,4 @@ class ExtendedLog:
 
 def _is_first_row(row: Row, file: ArchivedFile) -> bool:
     """Return whether an index row describes the first batch of events in the archived file."""
-    return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_POSITION)
+    return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_EVENT_POSITION)

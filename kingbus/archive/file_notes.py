@@ -13,20 +13,20 @@ from typing import Final
 import zstandard
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents, contents_of
-from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.contents import Contents, summarize_batch_contents
+from kingbus.relay.served_rows import ReadableBinlog, Row
 from kingbus.relay.walk import FileWalk
 
 _DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 
 
-def notes_text(contents: Contents) -> str:
+def encode_search_notes(contents: Contents) -> str:
     return b64encode(
         zstandard.ZstdCompressor(write_checksum=True).compress(contents.encode())
     ).decode()
 
 
-def contents_in(notes: str) -> Contents | None:
+def decode_search_notes(notes: str) -> Contents | None:
     """Decode the list of tables and statements that is stored with an archived file. Return None if
     the list is missing or unreadable, in which case a search has to read the file itself.
     """
@@ -39,7 +39,7 @@ def contents_in(notes: str) -> Contents | None:
         return None
 
 
-async def contents_of_file(log: Readable, file: FileRow) -> Contents:
+async def collect_file_contents(log: ReadableBinlog, file: FileRow) -> Contents:
     """Collect the tables and statements of a local binlog file, so that searches can later skip the
     archived file.
 
@@ -47,7 +47,7 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
     parsed. Errors from reading the log are passed on.
     """
     walk, whole = FileWalk(log, file), Contents()
-    of_batch = partial(contents_of, has_checksums=bool(file.start.checksum_algorithm))
+    of_batch = partial(summarize_batch_contents, has_checksums=bool(file.start.checksum_algorithm))
     while rows := await walk.rows():
         whole, unnoted = await log.in_thread(partial(_merge_row_notes, whole, list(rows)))
         rows.clear()

@@ -14,19 +14,19 @@ from kingbus.archive.errors import DamagedError
 from kingbus.binlog.artificial import fake_rotate, heartbeat_v2
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_SIZE_AT, FILE_MAGIC, FIRST_POSITION, HEADER_BYTES
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, FILE_MAGIC, FIRST_EVENT_POSITION, HEADER_BYTES
 from kingbus.binlog.ingest import IngestedBatch, IngestStream, ResumePoint
-from kingbus.binlog.mariadb_order import position_of
+from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, ServedBatch
-from kingbus.relay.served_rows import INDEX_BASE, Row
-from kingbus.state.batch_rows import row_of
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, Row
+from kingbus.state.batch_rows import build_batch_row
 
-ROW_BITS: Final = 24
+ROW_NUMBER_BITS: Final = 24
 """The number of low bits in a synthetic log index that number the event batches within one archived
 file. They allow sixteen million batches of a megabyte.
 """
-_AFTER_FIRST_EVENT: Final = 3
+_SEQUENCE_AFTER_FIRST_EVENT: Final = 3
 """The number of the packet that follows a dump's ROTATE and FORMAT_DESCRIPTION."""
 
 
@@ -34,7 +34,7 @@ def first_index(ordinal: int) -> int:
     """Return the synthetic log index of the first event batch in an archived file. A file with a
     single batch uses `last_index` instead.
     """
-    return INDEX_BASE + (ordinal << ROW_BITS)
+    return ARCHIVED_ROW_INDEX_BASE + (ordinal << ROW_NUMBER_BITS)
 
 
 def last_index(ordinal: int) -> int:
@@ -42,12 +42,12 @@ def last_index(ordinal: int) -> int:
     return first_index(ordinal + 1) - 1
 
 
-def ordinal_at(index: int) -> int:
+def file_ordinal_for_index(index: int) -> int:
     """Return the sequence number of the archived file to which a synthetic log index belongs."""
-    return (index - INDEX_BASE) >> ROW_BITS
+    return (index - ARCHIVED_ROW_INDEX_BASE) >> ROW_NUMBER_BITS
 
 
-def served_row(row: FileRow) -> FileRow:
+def copy_with_archive_indexes(row: FileRow) -> FileRow:
     """Copy a binlog file's metadata, and give the copy the range of synthetic log indexes that is
     reserved for the archived file. The whole range is used because the number of event batches is
     unknown.
@@ -58,7 +58,7 @@ def served_row(row: FileRow) -> FileRow:
     return served
 
 
-def stream_of_file(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
+def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
     """Create the stream that splits a file's `FilePackets` into batches. The stream adds the file's
     transactions to `executed`.
     """
@@ -76,7 +76,7 @@ def stream_of_file(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> Inges
             last_transaction=None,
             dump_position=0,
             gtid_mode=gtid_mode,
-            mariadb_position=position_of(executed, row.fallen),
+            mariadb_position=mariadb_position_at_end(executed, row.fallen),
         ),
         first_rotate_has_crc=False,
     )
@@ -95,7 +95,7 @@ class FileStream:
         self._packets = FilePackets(file.row, f"{file.row.served_name} in the archive")
         self._count = 0
         self._held: IngestedBatch | None = None
-        self._stream = stream_of_file(file.row, file.before.copy(), gtid_mode=gtid_mode)
+        self._stream = create_ingest_stream(file.row, file.before.copy(), gtid_mode=gtid_mode)
 
     def feed(self, data: bytes) -> list[tuple[Row, ServedBatch]]:
         """Add the next bytes of the file, and return the batches that are now complete. Raises
@@ -111,13 +111,13 @@ class FileStream:
     def finish(self) -> list[tuple[Row, ServedBatch]]:
         """Return the remaining batches after all bytes have been fed. Raises DamagedError."""
         try:
-            if self._packets.is_inside:
+            if self._packets.ends_inside_event:
                 raise self._damage_error("ends inside an event")
             self._stream.receive(self._packets.ending())
             rows = self._rows(self._stream.take(idle=True), is_last=True)
         except SourceError as error:
             raise self._damage_error(str(error)) from error
-        if not rows or rows[-1][0].row.end_position + self._packets.gap_left != (
+        if not rows or rows[-1][0].row.end_position + self._packets.remaining_gap_bytes != (
             self._file.row.end_position
         ):
             raise self._damage_error(
@@ -145,7 +145,7 @@ class FileStream:
                 index = last
             assert index <= last
             self._count += 1
-            row = row_of(batch.meta, self._file.row.ordinal, len(batch.packets))
+            row = build_batch_row(batch.meta, self._file.row.ordinal, len(batch.packets))
             served = ServedBatch.of(batch.packets, batch.meta, memoryview(batch.packets))
             found.append((Row(index, row), served))
         return found
@@ -171,12 +171,12 @@ class FilePackets:
         self._was_full = False
 
     @property
-    def is_inside(self) -> bool:
+    def ends_inside_event(self) -> bool:
         """Whether the bytes fed so far end in the middle of an event."""
         return bool(self._unread) or bool(self._packet_left)
 
     @property
-    def gap_left(self) -> int:
+    def remaining_gap_bytes(self) -> int:
         """The size in bytes of the gaps that no event has followed yet. After the last event, this
         is the gap at the file's end.
         """
@@ -190,17 +190,19 @@ class FilePackets:
         unread += data
         at = 0
         if self._position < 0:
-            if unread[:FIRST_POSITION] != FILE_MAGIC:
+            if unread[:FIRST_EVENT_POSITION] != FILE_MAGIC:
                 raise self._damage_error("is not a binlog file")
-            at = self._position = FIRST_POSITION
-            yield self._packet(fake_rotate(self._row.name, FIRST_POSITION, server_id=1, crc=False))
+            at = self._position = FIRST_EVENT_POSITION
+            yield self._wrap_event_in_packet(
+                fake_rotate(self._row.name, FIRST_EVENT_POSITION, server_id=1, crc=False)
+            )
         while True:
             while self._packet_left and at < len(unread):
                 piece = bytes(unread[at : at + self._packet_left])
                 at += len(piece)
                 yield piece + self._advance_in_packet(len(piece))
             gathered: list[bytes] = []
-            at = self._whole_events(at, gathered)
+            at = self._packetize_whole_events(at, gathered)
             yield b"".join(gathered)
             if not (self._packet_left and at < len(unread)):
                 break
@@ -212,21 +214,25 @@ class FilePackets:
         Without that packet the stream would keep waiting for a PREVIOUS_GTIDS event, which MySQL
         5.6 does not write when GTIDs are off.
         """
-        if self._sequence != _AFTER_FIRST_EVENT:
+        if self._sequence != _SEQUENCE_AFTER_FIRST_EVENT:
             return b""
         following = f"after {self._row.name}"
-        return self._packet(fake_rotate(following, FIRST_POSITION, server_id=1, crc=self._crc))
+        return self._wrap_event_in_packet(
+            fake_rotate(following, FIRST_EVENT_POSITION, server_id=1, crc=self._crc)
+        )
 
     def _damage_error(self, why: str) -> DamagedError:
         return DamagedError(f"{self._shown} {why}")
 
-    def _whole_events(self, at: int, gathered: list[bytes]) -> int:
+    def _packetize_whole_events(self, at: int, gathered: list[bytes]) -> int:
         """Append the packets of the events from offset `at` to `gathered`, and return the new
         offset. Stop at an event that is incomplete or needs several packets.
         """
         unread = self._unread
         while not self._packet_left and len(unread) - at >= HEADER_BYTES:
-            size = int.from_bytes(unread[at + EVENT_SIZE_AT : at + EVENT_SIZE_AT + 4], "little")
+            size = int.from_bytes(
+                unread[at + EVENT_SIZE_OFFSET : at + EVENT_SIZE_OFFSET + 4], "little"
+            )
             if size < HEADER_BYTES:
                 raise self._damage_error(f"has an event of {size} bytes at {self._position}")
             is_large = size + 1 >= PACKET_PAYLOAD_MAX
@@ -235,24 +241,24 @@ class FilePackets:
             if self._gaps and self._position == self._gaps[0][0]:
                 self._position = self._gaps.pop(0)[1]
                 beat = heartbeat_v2(self._row.name, self._position, server_id=1, crc=self._crc)
-                gathered.append(self._packet(beat))
+                gathered.append(self._wrap_event_in_packet(beat))
             self._position += size
             if is_large:
                 self._event_left = size + 1
-                gathered.append(self._header() + b"\0")
+                gathered.append(self._begin_next_packet() + b"\0")
                 self._packet_left -= 1
                 break
-            gathered.append(self._packet(unread[at : at + size]))
+            gathered.append(self._wrap_event_in_packet(unread[at : at + size]))
             at += size
         return at
 
-    def _packet(self, event: bytes | bytearray) -> bytes:
+    def _wrap_event_in_packet(self, event: bytes | bytearray) -> bytes:
         """Wrap an event in a single packet."""
         head = len(event) + 1 | (self._sequence & 0xFF) << 24
         self._sequence += 1
         return head.to_bytes(5, "little") + event
 
-    def _header(self) -> bytes:
+    def _begin_next_packet(self) -> bytes:
         """Start the next packet of a large event, and return that packet's header."""
         size = min(self._event_left, PACKET_PAYLOAD_MAX)
         self._event_left -= size
@@ -270,4 +276,4 @@ class FilePackets:
         self._packet_left -= size
         if self._packet_left:
             return b""
-        return self._header() if self._was_full else b""
+        return self._begin_next_packet() if self._was_full else b""

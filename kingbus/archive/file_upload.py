@@ -53,7 +53,7 @@ class FileUpload:
         key = file_key(self._row.served_name, compression)
         there = await self._runner(self._store.size, key)
         target: Upload = (
-            _Comparison(self._store, key)
+            _ExistingObjectComparison(self._store, key)
             if there is not None
             else await self._runner(self._store.upload, key)
         )
@@ -61,7 +61,7 @@ class FileUpload:
             if not may_go_on():
                 return None
             data = await self._read(min(CHUNK_BYTES, self._size - at))
-            await self._runner(self._pack, data, compression)
+            await self._runner(self._compress_and_queue_chunk, data, compression)
             while sum(map(len, self._unsent)) >= PART_BYTES:
                 await self._put(target)
         if self._unsent:
@@ -82,7 +82,7 @@ class FileUpload:
             # An earlier leader may have finished the same upload meanwhile.
             if there is not None or not await self._is_stored(file):
                 raise
-        await self._check(key)
+        await self._verify_stored_size(key)
         return file
 
     async def _is_stored(self, file: ArchivedFile) -> bool:
@@ -100,7 +100,7 @@ class FileUpload:
             return False
         return found.hexdigest() == file.sha256
 
-    def _pack(self, data: bytes, compression: str) -> None:
+    def _compress_and_queue_chunk(self, data: bytes, compression: str) -> None:
         self._sum.update(data)
         packed = pack(data, compression)
         self._chunks.append(len(packed))
@@ -120,13 +120,13 @@ class FileUpload:
         self._unsent = [view[room:]] if len(view) > room else []
         return len(part) if target.put(part) else 0
 
-    async def _check(self, key: str) -> None:
+    async def _verify_stored_size(self, key: str) -> None:
         size, expected = await self._runner(self._store.size, key), sum(self._chunks)
         if size != expected:
             raise DamagedError(f"{key} in {self._store.shown} has {size} bytes, not {expected}")
 
 
-class _Comparison:
+class _ExistingObjectComparison:
     """Replaces an upload if the object already exists. It compares the data with the stored object,
     and raises ConflictError if they differ.
     """
@@ -141,15 +141,15 @@ class _Comparison:
         if found != data:
             if self._store.get(self._key, self._at, len(data)) != found:
                 raise StoreError(f"{self._key} in {self._store.shown}: two readings of it differ")
-            raise self._conflict()
+            raise self._build_conflict_error()
         self._at += len(data)
         return False
 
     def finish(self) -> None:
         if self._store.size(self._key) != self._at:
-            raise self._conflict()
+            raise self._build_conflict_error()
 
-    def _conflict(self) -> ConflictError:
+    def _build_conflict_error(self) -> ConflictError:
         return ConflictError(
             f"{self._key} in {self._store.shown} exists already, with other content than the file "
             "to archive"

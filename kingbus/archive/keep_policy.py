@@ -18,11 +18,11 @@ from typing import Literal, TypeAlias
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
-from kingbus.binlog.mariadb_order import passed_domains, position_of
+from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end
 from kingbus.state.backups import Backup
-from kingbus.state.retention import received_by
+from kingbus.state.retention import estimate_file_receive_times
 
-Reason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
+RetentionReason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
 """The reasons for keeping a file beyond the limit: the log still has the file; a backup, reader or
 recovery needs it; a member does not report which files it reads; or the encryption key of older
 entries is missing.
@@ -39,7 +39,7 @@ class RetentionLimits:
     size: int | None = None
 
     @property
-    def is_all(self) -> bool:
+    def keeps_everything(self) -> bool:
         return self.seconds is None and self.size is None
 
 
@@ -59,7 +59,7 @@ def outdated(
     and `read` has the names of the files that are being read. `now` is a Unix timestamp.
     """
     closed = [file for file in files if file.row.closed]
-    times = received_by([file.row for file in closed], now)
+    times = estimate_file_receive_times([file.row for file in closed], now)
     size = sum(stored_bytes(file) for file in closed)
     found: list[ArchivedFile] = []
     for (file, following), received in zip(pairwise(closed), times, strict=False):
@@ -77,7 +77,7 @@ def outdated(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Excess:
+class OverLimitReport:
     """The number of files beyond the archive's limit, and the reason why some of them cannot be
     deleted.
     """
@@ -85,14 +85,14 @@ class Excess:
     files: int
     first_within: str
     """The name of the oldest file that is within the limit."""
-    reason: Reason
+    reason: RetentionReason
     name: str
     """The name of the backup or recovery that needs the files, or else the name of the oldest file
     that must be kept.
     """
 
 
-def excess(
+def explain_over_limit(
     files: Sequence[ArchivedFile],
     keep: RetentionLimits,
     *,
@@ -100,9 +100,9 @@ def excess(
     read: Collection[str] = (),
     backups: Mapping[str, Backup],
     given_up: GtidSet | None = None,
-    obstacle: tuple[Reason, str] | None = None,
+    obstacle: tuple[RetentionReason, str] | None = None,
     now: float,
-) -> Excess | None:
+) -> OverLimitReport | None:
     """Return the reason why the archive stays over its limit; None if deleting files can meet the
     limit.
 
@@ -112,7 +112,7 @@ def excess(
     beyond = outdated(files, keep, first_held=sys.maxsize, now=now)
     closed = [file for file in files if file.row.closed]
 
-    def first_obstacle() -> tuple[Reason, str] | None:
+    def first_obstacle() -> tuple[RetentionReason, str] | None:
         for file, following in zip(beyond, closed[1:], strict=False):
             if file.row.ordinal >= first_held:
                 return "log", file.row.served_name
@@ -125,7 +125,7 @@ def excess(
 
     if not beyond or (found := obstacle or first_obstacle()) is None:
         return None
-    return Excess(
+    return OverLimitReport(
         files=len(beyond),
         first_within=closed[len(beyond)].row.served_name,
         reason=found[0],
@@ -146,9 +146,9 @@ def _is_in_all_backups(
     own = file.after.subtract(file.before).subtract(given_up or GtidSet())
     # MariaDB's sequence numbers can decrease, so a backup with a higher number may still predate
     # the file's end.
-    last = position_of(own, following.row.fallen)
+    last = mariadb_position_at_end(own, following.row.fallen)
     return all(
         backup.contains(own)
-        and not (last.last and passed_domains(Position.of(backup.gtids), file.after, last))
+        and not (last.last and domains_past_position(Position.of(backup.gtids), file.after, last))
         for backup in backups
     )

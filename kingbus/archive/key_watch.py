@@ -61,9 +61,11 @@ class KeyWatch:
         Raises ArchiveError. While the file is unreadable, the previous keys stay in use.
         """
         self._last_obstacle = self.obstacle()
-        await self._runner(self._check, self._knows_versions() and not self._last_obstacle)
+        await self._runner(
+            self._reload_and_check_keys, self._knows_versions() and not self._last_obstacle
+        )
 
-    def _check(self, may_mark: bool) -> None:
+    def _reload_and_check_keys(self, may_mark: bool) -> None:
         try:
             keys = self._store.keys = self._load()
         except SecretError as error:

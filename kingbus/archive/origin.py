@@ -15,11 +15,11 @@ from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.relay_state import RelayState
 
-NAMES_MAX: Final = 10_000_000
+EARLIER_FILE_NAMES_MAX: Final = 10_000_000
 """The maximum number of file names in an entry. No relay ever has this many files, so a larger
 number means that the entry is damaged.
 """
-_NUMBERED: Final = re.compile(r"(.*\.)(\d{1,18})")
+_NUMBERED_NAME_PATTERN: Final = re.compile(r"(.*\.)(\d{1,18})")
 
 NameRun = tuple[str, int, int]
 """A series of consecutively numbered binlog file names, as (first name, count, epoch). An epoch
@@ -54,8 +54,8 @@ class Origin:
         """
         source = None
         if state.source is not None and state.source.epoch == row.epoch:
-            source = _without_session(state.source)
-        names = tuple(state.names_used.runs_before(row.ordinal))
+            source = _strip_session_fields(state.source)
+        names = tuple(state.names_used.list_name_ranges_before(row.ordinal))
         given_up, identity = str(state.given_up), state.drawn_identity
         return cls(source=source, names=names, given_up=given_up, identity=identity)
 
@@ -85,7 +85,7 @@ class Origin:
         names = tuple(
             (str(n), int(count), int(e)) for n, count, e in fields.get("names_before", ())
         )
-        if sum(count for _, count, _ in names) > NAMES_MAX:
+        if sum(count for _, count, _ in names) > EARLIER_FILE_NAMES_MAX:
             raise ValueError("too many names")
         source, stored = None, fields.get("source")
         if stored is not None:
@@ -106,7 +106,7 @@ class Origin:
         return cls(source=source, names=names, given_up=given_up, identity=identity)
 
 
-def _without_session(session: ReceiverSession) -> ReceiverSession:
+def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
     bare = ReceiverSession()
     bare.CopyFrom(session)
     for field in ("channel", "member_id", "term", "epoch", "start_set", "differing"):
@@ -143,7 +143,7 @@ def numbered(name: str, by: int) -> str:
     """Add `by`, which may be negative, to the number in a binlog file name. Return "" if no such
     name exists.
     """
-    found = _NUMBERED.fullmatch(name)
+    found = _NUMBERED_NAME_PATTERN.fullmatch(name)
     if not by or found is None:
         return "" if by else name
     number = int(found[2]) + by

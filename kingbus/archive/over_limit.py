@@ -4,35 +4,35 @@ Does no I/O.
 
 from typing import Final
 
-from kingbus.archive.keep_policy import Excess
+from kingbus.archive.keep_policy import OverLimitReport
 from kingbus.problems import Problem
-from kingbus.texts import counted, shell_word
+from kingbus.texts import counted, quote_shell_word
 
-_OR_RAISE: Final = (
+_RAISE_LIMIT_ADVICE: Final = (
     "To keep the files instead, raise archive.keep or archive.keep-size on every member, and "
     "restart one at a time"
 )
 
 
-def over_limit(excess: Excess) -> Problem:
+def build_over_limit_problem(excess: OverLimitReport) -> Problem:
     """Return the problem that says why old files are not deleted, and how to release them."""
-    cause, action, advice = _explain(excess)
+    cause, action, advice = _describe_cause_and_action(excess)
     return Problem(
         code="archive-over-limit",
         text=f"the archive is {counted(excess.files, 'file')} over its limit, because {cause}",
         action=action,
-        advice=f"{advice or action}. {_OR_RAISE}",
+        advice=f"{advice or action}. {_RAISE_LIMIT_ADVICE}",
     )
 
 
-def _explain(excess: Excess) -> tuple[str, str, str]:
+def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
     """Return why the archive is over its retention limit, what the operator should do, and longer
     advice if there is any.
     """
     name = excess.name
     match excess.reason:
         case "log":
-            purge = f"kingbus binlog purge --to {shell_word(excess.first_within)}"
+            purge = f"kingbus binlog purge --to {quote_shell_word(excess.first_within)}"
             action = "set a shorter retain.for on every member, and restart one at a time"
             advice = (
                 "set retain.for on every member so that the log holds less than the archive may, "
@@ -42,14 +42,14 @@ def _explain(excess: Excess) -> tuple[str, str, str]:
             )
             return f"the log still holds {name}", action, advice
         case "backup":
-            forget = f"kingbus backup forget {shell_word(name)}"
+            forget = f"kingbus backup forget {quote_shell_word(name)}"
             return (
                 f"backup {name} cannot be rolled forward without them",
                 f"register a newer backup if there is none, then run `{forget}`",
                 "",
             )
         case "recovery":
-            remove = f"kingbus recover remove {shell_word(name)}"
+            remove = f"kingbus recover remove {quote_shell_word(name)}"
             return (
                 f"recovery {name} needs them",
                 f"finish the recovery, or run `{remove}` if it is abandoned",

@@ -21,35 +21,35 @@ from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.origin import Origin
 from kingbus.archive.pieces import (
-    OBJECT_BYTES_MAX,
-    PART,
-    PIECES,
+    MID_TRANSACTION_LEVEL,
+    PIECE_OBJECT_BYTES_MAX,
+    PIECES_KEY_PREFIX,
     Piece,
     Pieces,
+    decode_piece_object,
     find_pieces,
-    unwrap,
 )
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.file_content import content_bytes, read_chunk
+from kingbus.relay.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
-from kingbus.state.gaps import executed_after
+from kingbus.state.gaps import get_gtids_at_end_of_file
 from kingbus.state.relay_state import RelayState
 
-AT_ONCE_BYTES: Final = 16 << 20
+IMMEDIATE_UPLOAD_BYTES: Final = 16 << 20
 """Once this many bytes of the open binlog file are not archived, they are uploaded without waiting
 for the next interval.
 """
-REST_BYTES_MAX: Final = 64 << 20
+CLOSED_FILE_BACKLOG_BYTES_MAX: Final = 64 << 20
 """If more than this many bytes of a closed file are not archived yet, no more pieces are written,
 and the file is uploaded as a whole.
 """
-TIDY_SECONDS: Final = 600.0
+SUPERSEDED_PIECE_KEEP_SECONDS: Final = 600.0
 """How long small uploaded parts (pieces) of a binlog file are kept after a larger object has
 replaced them, because a reader may still be using them.
 """
@@ -73,7 +73,7 @@ class _FileSnapshot:
         archived.
         """
         held = FileRow()
-        held.CopyFrom(state.whole_row(row))
+        held.CopyFrom(state.get_row_with_gtid_sets(row))
         if held.cut_position and known is not None:
             # Take the initial GTID set from the archive, because the file's beginning was purged
             # locally and the local set describes the later start.
@@ -83,9 +83,9 @@ class _FileSnapshot:
                 held.ClearField(field)
         return cls(
             row=held,
-            size=content_bytes(held),
+            size=count_stored_bytes(held),
             before=GtidSet.decode(held.previous_gtids),
-            after=executed_after(state, row),
+            after=get_gtids_at_end_of_file(state, row),
             origin=Origin.of(state, row),
         )
 
@@ -104,8 +104,8 @@ def _first_stored_offset(row: FileRow) -> int:
     """Return the offset of the file's first byte that the log still stores: 0 unless the file's
     beginning was cut off.
     """
-    cut = _bytes_received(row) - content_bytes(row)
-    return cut + FIRST_POSITION if row.cut_position else 0
+    cut = _bytes_received(row) - count_stored_bytes(row)
+    return cut + FIRST_EVENT_POSITION if row.cut_position else 0
 
 
 class PieceWriter:
@@ -163,12 +163,12 @@ class PieceWriter:
             await self._refresh()
             self._is_current = True
         if self._every is not None:
-            await self._write_due(self._every)
+            await self._upload_due_pieces(self._every)
         await self._delete_superseded_pieces()
 
     # -- writing ----------------------------------------------------------------------------
 
-    async def _write_due(self, every: float) -> None:
+    async def _upload_due_pieces(self, every: float) -> None:
         follows = False
         for row in [row for row in self._log.state.files if not self._has(row)]:
             known = self._catalogue.in_pieces(row.ordinal)
@@ -204,13 +204,13 @@ class PieceWriter:
         held = _FileSnapshot.now(self._log.state, row, known)
         # Upload from the end of the last completely archived transaction. Parts of an unfinished
         # transaction that are already in the archive are compared with the local file.
-        written = await self._write_from(there, held, pieces)
+        written = await self._upload_pieces_from(there, held, pieces)
         if written is None:
             return False
         if not row.closed:
             self._next_at = began + every
         self._compared.add(row.ordinal)
-        self._catalogue.take_pieces(row.ordinal, held.in_pieces(written))
+        self._catalogue.update_cached_pieces(row.ordinal, held.in_pieces(written))
         return True
 
     async def _pieces_match_log(self, known: ArchivedFile, row: FileRow) -> bool:
@@ -243,19 +243,21 @@ class PieceWriter:
 
     def _is_due(self, row: FileRow, missing: int) -> bool:
         if row.closed:
-            return missing <= REST_BYTES_MAX
-        return missing >= AT_ONCE_BYTES or trio.current_time() >= self._next_at
+            return missing <= CLOSED_FILE_BACKLOG_BYTES_MAX
+        return missing >= IMMEDIATE_UPLOAD_BYTES or trio.current_time() >= self._next_at
 
-    async def _write_from(self, start: int, held: _FileSnapshot, pieces: Pieces) -> Pieces | None:
+    async def _upload_pieces_from(
+        self, start: int, held: _FileSnapshot, pieces: Pieces
+    ) -> Pieces | None:
         """Write the file's bytes from `start` on as pieces, and return all its pieces. Return None
         if writing stopped because it is no longer needed.
         """
         is_new = False
         while start < held.size:
-            if not self._is_needed(held, held.size - start):
+            if not self._should_keep_uploading(held, held.size - start):
                 return None
             end = min(start + CHUNK_BYTES, held.size)
-            piece = Piece(start, end, 0 if end == held.size else PART)
+            piece = Piece(start, end, 0 if end == held.size else MID_TRANSACTION_LEVEL)
             is_new = await self._put(piece, held, pieces)
             pieces, start = pieces.with_piece(piece), end
         if held.row.closed and not is_new:
@@ -265,17 +267,19 @@ class PieceWriter:
             await self._put(piece, held, pieces)
             return pieces.with_piece(piece)
         first = _first_stored_offset(self._log.state.file(held.row.ordinal) or held.row)
-        while (joined := pieces.to_join(CHUNK_BYTES)) is not None and joined.start >= first:
+        while (
+            joined := pieces.plan_merged_piece(CHUNK_BYTES)
+        ) is not None and joined.start >= first:
             await self._put(joined, held, pieces)
             pieces = pieces.with_piece(joined)
         return pieces
 
-    def _is_needed(self, held: _FileSnapshot, missing: int) -> bool:
+    def _should_keep_uploading(self, held: _FileSnapshot, missing: int) -> bool:
         """Return whether to keep writing pieces: this node must still be the leader, and the file
         must not have closed with much left to write.
         """
         has_closed = self._log.state.files[-1].ordinal != held.row.ordinal
-        return self._leads() and not (has_closed and missing > REST_BYTES_MAX)
+        return self._leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
 
     async def _put(self, piece: Piece, held: _FileSnapshot, pieces: Pieces) -> bool:
         """Upload one byte range (piece) of a binlog file to the archive. Return False if an
@@ -289,8 +293,8 @@ class PieceWriter:
         except ConflictError:
             # An earlier leader wrote the piece first, or the store's reply to an earlier attempt
             # was lost.
-            found = await self._runner(self._store.get, key, 0, OBJECT_BYTES_MAX)
-            if await self._runner(unwrap, found, key) != data:
+            found = await self._runner(self._store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
+            if await self._runner(decode_piece_object, found, key) != data:
                 raise
             return False
         metrics.ARCHIVE_BYTES.inc(len(packed))
@@ -306,7 +310,7 @@ class PieceWriter:
         now = self._log.state.file(row.ordinal)
         if now is None or start < _first_stored_offset(now):
             raise purged
-        cut = _bytes_received(now) - content_bytes(now)
+        cut = _bytes_received(now) - count_stored_bytes(now)
         try:
             found = await read_chunk(self._log, row.served_name, start - cut, end - start)
         except PurgedWhileReadingError:
@@ -325,9 +329,9 @@ class PieceWriter:
         """
         if trio.current_time() < self._next_tidying_at:
             return
-        self._next_tidying_at = trio.current_time() + TIDY_SECONDS
+        self._next_tidying_at = trio.current_time() + SUPERSEDED_PIECE_KEEP_SECONDS
         not_needed: set[str] = set()
-        for pieces in find_pieces(await self._runner(self._store.names, PIECES)):
+        for pieces in find_pieces(await self._runner(self._store.names, PIECES_KEY_PREFIX)):
             entry = self._catalogue.entry(pieces.ordinal)
             is_archived = entry is not None and entry.row.served_name == pieces.name
             gone = pieces.all if is_archived else pieces.superseded()

@@ -6,7 +6,8 @@ depend on the kind of store, or on when a piece is written.
 
 Two leaders may briefly write pieces at the same time. Both read from the same log, so pieces may
 overlap but never differ, and a reader picks a set that covers the file. A piece normally ends where
-a transaction ends. If the transaction continues in the next piece, the piece's `level` is `PART`.
+a transaction ends. If the transaction continues in the next piece, the piece's `level` is
+`MID_TRANSACTION_LEVEL`.
 """
 
 import json
@@ -16,26 +17,28 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.archive.chunks import CHUNK_BYTES, pack, read_twice, unpack
+from kingbus.archive.chunks import CHUNK_BYTES, decompress_chunk, pack, read_with_retry_on_damage
 from kingbus.archive.errors import DamagedError
 from kingbus.archive.store import Store
 from kingbus.crc import crc32
 from kingbus.texts import unreadable
 
-PIECES: Final = "open/"
-LINE_BYTES: Final = 64 << 10
+PIECES_KEY_PREFIX: Final = "open/"
+HEADER_LINE_READ_BYTES: Final = 64 << 10
 """The number of bytes read at first to get a piece's header line. Only a large GTID set makes the
 line longer.
 """
-LINE_BYTES_MAX: Final = 64 << 20
-OBJECT_BYTES_MAX: Final = LINE_BYTES_MAX + 2 * CHUNK_BYTES
-PART: Final = -1
+HEADER_LINE_BYTES_MAX: Final = 64 << 20
+PIECE_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
+MID_TRANSACTION_LEVEL: Final = -1
 PIECES_PER_JOIN: Final = 16
 """The number of consecutive small pieces that are joined into one. Each level of joining uploads
 every byte again: with a piece every 30 s, that happens three times in a day and a half.
 """
 
-_KEY: Final = re.compile(r"open/(\d{10,18})-(.+)-(\d{12,18})-(\d{12,18})-(\d{1,3}|part)")
+_PIECE_KEY_PATTERN: Final = re.compile(
+    r"open/(\d{10,18})-(.+)-(\d{12,18})-(\d{12,18})-(\d{1,3}|part)"
+)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -57,7 +60,7 @@ class Piece:
     @property
     def is_whole(self) -> bool:
         """Whether the piece ends at the end of a transaction."""
-        return self.level != PART
+        return self.level != MID_TRANSACTION_LEVEL
 
 
 class Pieces:
@@ -81,12 +84,14 @@ class Pieces:
             if piece.start > reach:
                 break
             reach = max(reach, piece.end)
-            if piece.is_whole and (self.last is None or _rank(piece) > _rank(self.last)):
+            if piece.is_whole and (
+                self.last is None or _last_piece_sort_key(piece) > _last_piece_sort_key(self.last)
+            ):
                 self.last = piece
-        self.parts = self._cover(self.last.end if self.last is not None else 0)
+        self.parts = self._choose_covering_pieces(self.last.end if self.last is not None else 0)
         """The pieces to read in order, and the part of each that is needed."""
 
-    def _cover(self, end: int) -> Sequence[tuple[Piece, slice]]:
+    def _choose_covering_pieces(self, end: int) -> Sequence[tuple[Piece, slice]]:
         """Choose few pieces that cover the file up to the offset `end`. The pieces must have no gap
         before that offset.
 
@@ -119,12 +124,15 @@ class Pieces:
 
     def key(self, piece: Piece) -> str:
         level = piece.level if piece.is_whole else "part"
-        return f"{PIECES}{self.ordinal:010}-{self.name}-{piece.start:012}-{piece.end:012}-{level}"
+        return (
+            f"{PIECES_KEY_PREFIX}"
+            f"{self.ordinal:010}-{self.name}-{piece.start:012}-{piece.end:012}-{level}"
+        )
 
     def with_piece(self, piece: Piece) -> "Pieces":
         return Pieces(self.ordinal, self.name, {*self.all, piece})
 
-    def to_join(self, bytes_max: int) -> Piece | None:
+    def plan_merged_piece(self, bytes_max: int) -> Piece | None:
         """Return the piece that should replace the last `PIECES_PER_JOIN` pieces; None if they are
         too few, too large or of different levels.
         """
@@ -150,7 +158,7 @@ class Pieces:
         return found
 
 
-def _rank(piece: Piece) -> tuple[int, bool, int]:
+def _last_piece_sort_key(piece: Piece) -> tuple[int, bool, int]:
     """Return a sort key for choosing a file's last piece. Among pieces with the same end, an empty
     piece wins because it is the newest, and otherwise the largest.
     """
@@ -163,21 +171,23 @@ def find_pieces(keys: Iterable[str]) -> list[Pieces]:
     """
     found: dict[tuple[int, str], list[Piece]] = defaultdict(list)
     for key in keys:
-        if (match := _KEY.fullmatch(key)) is None:
+        if (match := _PIECE_KEY_PATTERN.fullmatch(key)) is None:
             continue
         ordinal, name, start, end, level = match.groups()
-        piece = Piece(int(start), int(end), PART if level == "part" else int(level))
+        piece = Piece(
+            int(start), int(end), MID_TRANSACTION_LEVEL if level == "part" else int(level)
+        )
         if piece.start <= piece.end:
             found[int(ordinal), name].append(piece)
     return [Pieces(ordinal, name, found[ordinal, name]) for ordinal, name in sorted(found)]
 
 
-def after_file(ordinal: int) -> str:
+def key_after_file_pieces(ordinal: int) -> str:
     """Return a key that sorts after the keys of all pieces of this file and of earlier files."""
-    return f"{PIECES}{ordinal:010}~"
+    return f"{PIECES_KEY_PREFIX}{ordinal:010}~"
 
 
-def wrap(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
+def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
     """Encode a piece as an object: one line of JSON that describes the file up to the piece's end,
     followed by the piece's bytes.
     """
@@ -186,14 +196,14 @@ def wrap(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
     return line + b"\n" + pack(data, compression)
 
 
-def read_fields(store: Store, key: str) -> dict[str, Any]:
+def read_piece_header(store: Store, key: str) -> dict[str, Any]:
     """Read a piece's JSON header line, which describes the file. Blocks, and raises StoreError or
     DamagedError.
     """
 
     def read() -> bytes:
-        line, is_all, _ = store.get(key, 0, LINE_BYTES).partition(b"\n")
-        return line if is_all else store.get(key, 0, LINE_BYTES_MAX).partition(b"\n")[0]
+        line, is_all, _ = store.get(key, 0, HEADER_LINE_READ_BYTES).partition(b"\n")
+        return line if is_all else store.get(key, 0, HEADER_LINE_BYTES_MAX).partition(b"\n")[0]
 
     def fields_in(line: bytes) -> dict[str, Any]:
         try:
@@ -204,15 +214,15 @@ def read_fields(store: Store, key: str) -> dict[str, Any]:
             pass
         raise DamagedError(f"{key} is not a piece of a file")
 
-    return read_twice(read, fields_in)
+    return read_with_retry_on_damage(read, fields_in)
 
 
-def unwrap(found: bytes, key: str) -> bytes:
+def decode_piece_object(found: bytes, key: str) -> bytes:
     """Extract and verify the binlog bytes in a piece's object. Raises DamagedError."""
     line, _, packed = found.partition(b"\n")
     try:
         content = json.loads(line)["content"]
-        data = unpack(packed, str(content["compression"]), int(content["size"]))
+        data = decompress_chunk(packed, str(content["compression"]), int(content["size"]))
         if crc32(data) != content["crc32"]:
             raise DamagedError("it is not what was archived")
     except (ValueError, KeyError, TypeError) as error:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.archive.archived_file import FILES
+from kingbus.archive.archived_file import FILES_KEY_PREFIX
 from kingbus.archive.store import Store, Upload
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
@@ -19,10 +19,10 @@ from kingbus.retention.protocols import MemberCalls
 from kingbus.transport.errors import PeerUnreachableError
 
 CALL_METHOD: Final = "archive-reads"
-CALL_SECONDS_MAX: Final = 5.0
-READ_SECONDS: Final = 30.0
+RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
+RECENT_READ_SECONDS: Final = 30.0
 """How long a file counts as being read after the last request for its bytes."""
-SILENT_SECONDS: Final = 3600.0
+MEMBER_SILENCE_SECONDS: Final = 3600.0
 """After this long without an answer, or if it is not running, a cluster member is assumed to read
 no archived file and no longer delays deletions.
 """
@@ -39,13 +39,13 @@ class ReadTrackingStore:
         self._read_at: dict[str, float] = {}
 
     def read(self) -> list[str]:
-        """Return the keys of the files that were read in the last `READ_SECONDS`."""
-        oldest = self._clock() - READ_SECONDS
+        """Return the keys of the files that were read in the last `RECENT_READ_SECONDS`."""
+        oldest = self._clock() - RECENT_READ_SECONDS
         self._read_at = {key: at for key, at in list(self._read_at.items()) if at >= oldest}
         return sorted(self._read_at)
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
-        if key.startswith(FILES):
+        if key.startswith(FILES_KEY_PREFIX):
             self._read_at[key] = self._clock()
         return self._store.get(key, start, size_max)
 
@@ -124,7 +124,7 @@ class ArchiveReads:
         now = trio.current_time()
         try:
             reply = await self._transport.call(
-                member, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True
+                member, CALL_METHOD, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
             )
             if reply.status == 200:
                 body: Any = json.loads(reply.body)
@@ -136,4 +136,4 @@ class ArchiveReads:
         except (KingbusError, ValueError, KeyError, TypeError) as error:
             _log.debug("a member does not report what it reads", member=f"{member:x}", why=error)
         silent_since = self._answered_at.setdefault(member, now)
-        return set() if now - silent_since > SILENT_SECONDS else None
+        return set() if now - silent_since > MEMBER_SILENCE_SECONDS else None

@@ -11,25 +11,30 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, list_keys, newest_list
+from kingbus.archive.backup_lists import (
+    UNKNOWN_BACKUPS_NAME,
+    BackupList,
+    find_backup_list_keys,
+    read_newest_backup_list,
+)
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.units import format_size
-from kingbus.mysql.versions import flavor_of
+from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
 from kingbus.servers.server_info import GTID
 from kingbus.state.backups import Backup
 from kingbus.state.by_position import has_only_gtids, inherited_settings
-from kingbus.texts import counted, shell_word
+from kingbus.texts import counted, quote_shell_word
 
-LOG_SHARE: Final = 1.2
+LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
 """The maximum ratio of a file's size in the log to its original size. The log adds a packet header
 and an offset to each event, which is 15 % for the smallest events.
 """
 
-Names = list[tuple[str, int]]
+FileNamesWithEpochs = list[tuple[str, int]]
 """Binlog file names as replicas see them, in order, each with its epoch. An epoch numbers the files
 of one source server.
 """
@@ -47,7 +52,7 @@ class Plan:
 
     files: Sequence[ArchivedFile]
     left: Sequence[ArchivedFile]
-    names: Names
+    names: FileNamesWithEpochs
     """The names of all binlog files that precede the first restored file, in order. The restored
     relay must not reuse these names.
     """
@@ -94,7 +99,7 @@ def plan_restore(
     """
     shown, files = catalogue.store.shown, catalogue.files()
     chosen = _files_in_range(files, shown, first=first, last=last)
-    _check_damaged(catalogue, chosen, begins=bool(first), ends=bool(last))
+    _refuse_damaged_entries(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
         raise RestoreError(
             f"{shown} has no archived file",
@@ -102,15 +107,15 @@ def plan_restore(
         )
     _check_no_gaps(chosen, shown)
     fitting = _newest_files_that_fit(chosen, room)
-    listed = _own_list(catalogue)
+    listed = _read_own_backup_list(catalogue)
     backups = dict(listed.backups) if listed is not None else {}
     if listed is None or not listed.is_kept_current:
         backups[UNKNOWN_BACKUPS_NAME] = Backup(files[0].before.copy(), int(time.time()))
     return Plan(
         files=fitting,
         left=chosen[: len(chosen) - len(fitting)],
-        names=_names_before(files, fitting[0]),
-        sources=_sources(files, mode),
+        names=_list_earlier_file_names(files, fitting[0]),
+        sources=_find_sources_by_epoch(files, mode),
         index=max(1, *(file.row.last_index for file in files)),
         identity=listed.identity if listed is not None else fitting[-1].origin.identity,
         backups=backups,
@@ -131,20 +136,20 @@ def _filtered_without_list(
     source = newest.origin.source
     is_imported = source is not None and not source.source_address
     is_expected = is_imported or not newest.origin.identity
-    return () if is_expected and not list_keys(catalogue.store) else None
+    return () if is_expected and not find_backup_list_keys(catalogue.store) else None
 
 
-def _own_list(catalogue: Catalogue) -> BackupList | None:
+def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
     """Return the archive's backup list if it is readable and was written by the cluster that
     archived the files; otherwise None.
     """
-    listed, entries = newest_list(catalogue.store), catalogue.entries()
+    listed, entries = read_newest_backup_list(catalogue.store), catalogue.entries()
     if not isinstance(listed, BackupList):
         return None
     return listed if not entries or entries[-1].origin.identity == listed.identity else None
 
 
-def renewed(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
+def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
     """Return the current description of a file that existed only as pieces when the restore was
     planned.
 
@@ -178,7 +183,7 @@ def _files_in_range(
     return files[begin:end]
 
 
-def _check_damaged(
+def _refuse_damaged_entries(
     catalogue: Catalogue, chosen: Sequence[ArchivedFile], *, begins: bool, ends: bool
 ) -> None:
     """Raise RestoreError for an unreadable entry, unless it is outside the requested range."""
@@ -225,11 +230,13 @@ def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> 
     ways = []
     if after:
         ways.append(
-            f"--first-file {shell_word(after[0].row.served_name)} restores what comes after it"
+            f"--first-file {quote_shell_word(after[0].row.served_name)} "
+            "restores what comes after it"
         )
     if before:
         ways.append(
-            f"--last-file {shell_word(before[-1].row.served_name)} restores what comes before it"
+            f"--last-file {quote_shell_word(before[-1].row.served_name)} "
+            "restores what comes before it"
         )
     return "; ".join(ways) or "Nothing else is in the archive."
 
@@ -252,7 +259,7 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
     """
     taken, count = 0.0, 0
     for file in reversed(files):
-        taken += file.size * LOG_SHARE
+        taken += file.size * LOG_SIZE_OVERHEAD_FACTOR
         if taken > room:
             break
         count += 1
@@ -269,7 +276,7 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
 # The functions below describe the sources and the earlier file names for the restored log.
 
 
-def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSession]:
+def _find_sources_by_epoch(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSession]:
     """Return the source of each epoch, taken from the newest entry that records it.
 
     If no entry records an epoch's source, only its version and flavor are known. The next receiver
@@ -287,7 +294,7 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
             file.row.epoch,
             ReceiverSession(
                 source_version=version,
-                flavor=flavor_of(version),
+                flavor=server_flavor_of(version),
                 mode=modes[-1] if modes else mode,
                 variables=kept,
             ),
@@ -295,17 +302,19 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
     return found
 
 
-def _names_before(files: Sequence[ArchivedFile], first: ArchivedFile) -> Names:
+def _list_earlier_file_names(
+    files: Sequence[ArchivedFile], first: ArchivedFile
+) -> FileNamesWithEpochs:
     """Return the names of all files before `first`, including files that are not in the archive."""
     count = first.row.ordinal - 1
     for file in reversed(files):
         names = unpacked(file.origin.names)
         if file.row.ordinal >= first.row.ordinal and len(names) == file.row.ordinal - 1:
             return names[:count]
-    return _guessed_names(files, count)
+    return _guess_earlier_file_names(files, count)
 
 
-def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
+def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> FileNamesWithEpochs:
     """Guess the names of the first `count` files, for archives of earlier versions whose entries do
     not list them.
 
@@ -315,7 +324,9 @@ def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
     held = {file.row.ordinal: (file.row.served_name, file.row.epoch) for file in files}
     taken = {name for name, _ in held.values()}
     oldest = files[0].row
-    earlier = [name for each in files for name in _names_in_use(each) if name not in taken]
+    earlier = [
+        name for each in files for name in _infer_names_already_used(each) if name not in taken
+    ]
     free = list(dict.fromkeys(earlier))
     taken.update(free)
     back = 0
@@ -324,7 +335,7 @@ def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
         name = numbered(oldest.name, -back) or f"unknown-{back}"
         if name not in taken:
             free.append(name)
-    names: Names = []
+    names: FileNamesWithEpochs = []
     for ordinal in range(1, count + 1):
         if ordinal in held:
             names.append(held[ordinal])
@@ -337,7 +348,7 @@ def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
     return names
 
 
-def _names_in_use(file: ArchivedFile) -> Iterator[str]:
+def _infer_names_already_used(file: ArchivedFile) -> Iterator[str]:
     """Yield the names that must have been in use already when this file got its served name; see
     `RelayState.free_name`.
     """

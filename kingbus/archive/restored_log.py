@@ -23,7 +23,7 @@ from kingbus.archive.restore_plan import Plan, RestoreError, damage_hint
 from kingbus.archive.store import Store
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.membership.cluster import Cluster
-from kingbus.node.core import conf_state_of
+from kingbus.node.core import to_raft_conf_state
 from kingbus.node.machine import AppliedBatch
 from kingbus.pb.command_pb2 import (
     AcceptGap,
@@ -40,13 +40,13 @@ from kingbus.relay.served_rows import Row
 from kingbus.state.command import encode
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
-from kingbus.state.used_names import UsedNames
+from kingbus.state.used_names import UsedBinlogNames
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.snapshot_files import pack_snapshot, write_start_file
 from kingbus.storage.state_store import StateStore
 
-TERM: Final = 1
+RESTORED_RAFT_TERM: Final = 1
 """The Raft term of all restored entries. The node starts the next term when it elects itself."""
 READ_AHEAD_CHUNKS: Final = 4
 """The number of chunks that are read ahead while one chunk is being written."""
@@ -54,11 +54,11 @@ RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, *([60.0] * 9))
 """The pauses in seconds before a chunk is requested again. They add up to ten minutes, because
 giving up means starting a long restore again.
 """
-REPORTED_DELAY_MIN: Final = 15.0
+REPORTED_RETRY_SECONDS_MIN: Final = 15.0
 """A retry is reported to the user if its pause is at least this many seconds."""
 
-_Chunk = tuple[ArchivedFile, bytes]
-_Pause = Callable[[float, StoreError], object]
+_FileChunk = tuple[ArchivedFile, bytes]
+_RetryWaitCallback = Callable[[float, StoreError], object]
 _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 
@@ -82,25 +82,25 @@ class RestoredLog:
         (self._member,) = cluster
         self._log = log
         self._database = database
-        self._begin(cluster, directory)
-        self.relays = Relays.load(database=database, log=log, runner=_no_threads)
+        self._write_initial_snapshot(cluster, directory)
+        self.relays = Relays.load(database=database, log=log, runner=_forbid_thread_use)
         self._next_sequence = 0
         self.newest = plan.files[-1]
         """The last restored file. If the file was still open, it may have grown since the restore
         was planned.
         """
 
-    def _begin(self, cluster: Cluster, directory: DataDirectory) -> None:
+    def _write_initial_snapshot(self, cluster: Cluster, directory: DataDirectory) -> None:
         """Write the start of the log, as if the member had installed a snapshot."""
         index = self._plan.index
         state = RelayState()
         state.skip(index)
         state.drawn_identity = self._plan.identity
         state.backups = self._plan.backups
-        state.names_used = UsedNames(self._plan.names)
+        state.names_used = UsedBinlogNames(self._plan.names)
         # Use the compact format for file names where it is worthwhile, because the new cluster has
         # no older member that could not read it.
-        state.packs_names = state.should_pack_names
+        state.packs_names = state.should_compact_file_names
         state.executed = self._plan.files[0].before.copy()
         flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:
@@ -115,16 +115,18 @@ class RestoredLog:
         record = state.to_record()
         snapshot = Snapshot(
             index=index,
-            term=TERM,
-            conf_state=conf_state_of(cluster),
+            term=RESTORED_RAFT_TERM,
+            conf_state=to_raft_conf_state(cluster),
             data=pack_snapshot(cluster.to_record(), record.SerializeToString()),
             conf_index=index,
         )
-        write = LogWrite(snapshot=snapshot, hard_state=HardState(TERM, self._member.id, index))
+        write = LogWrite(
+            snapshot=snapshot, hard_state=HardState(RESTORED_RAFT_TERM, self._member.id, index)
+        )
         self._log.write(write)
         self._log.publish(write)
         write_start_file(directory, snapshot)
-        self._database.finish_install(snapshot, state=record, members=cluster.to_record())
+        self._database.finish_snapshot_install(snapshot, state=record, members=cluster.to_record())
 
     def write(
         self,
@@ -144,7 +146,7 @@ class RestoredLog:
         has_ended = Event()
 
         def wait(seconds: float, error: StoreError) -> object:
-            if seconds >= REPORTED_DELAY_MIN:
+            if seconds >= REPORTED_RETRY_SECONDS_MIN:
                 report(f"{error}; trying again in {seconds:.0f} s")
             return (pause or has_ended.wait)(seconds)
 
@@ -160,16 +162,16 @@ class RestoredLog:
         # only from the chosen server.
         if self._plan.filtered:
             choice = SourceChoice(number=1, filtered=self._plan.filtered)
-            self._append([encode(Command(source_choice=choice))])
+            self._append_raft_entries([encode(Command(source_choice=choice))])
         self._log.note_idle()
         self._database.sync()
 
-    def _write_files(self, chunks: Iterator[_Chunk], shown: str) -> Iterator[int]:
+    def _write_files(self, chunks: Iterator[_FileChunk], shown: str) -> Iterator[int]:
         epoch = -1
         for file in self._plan.files:
             if file.row.missing_before and not self.relays.state.is_empty:
                 gap = AcceptGap(gtids=file.row.missing_before, keeps_files=True)
-                self._append([encode(Command(accept_gap=gap))])
+                self._append_raft_entries([encode(Command(accept_gap=gap))])
             if file.row.epoch != epoch:
                 epoch = file.row.epoch
                 self._begin_session(epoch)
@@ -177,15 +179,15 @@ class RestoredLog:
                 file, data = next(chunks)  # noqa: PLW2901 - as it is now
                 stream = FileStream(file, gtid_mode=self._plan.gtid_mode)
                 for left in range(len(file.chunks) - 1, -1, -1):
-                    self._store(stream.feed(data))
+                    self._append_event_batches(stream.feed(data))
                     yield len(data)
                     if left:
                         _, data = next(chunks)
-                self._store(stream.finish())
+                self._append_event_batches(stream.finish())
             except DamagedError as error:
                 hint = damage_hint(self._plan, file)
                 raise RestoreError(f"{shown}: {error}", hint=hint) from error
-            self._check(file)
+            self._verify_restored_file(file)
             self._store_last_gap(file)
             self.newest = file
 
@@ -196,10 +198,10 @@ class RestoredLog:
         session.epoch = epoch
         if self.relays.state.is_empty:
             session.start_set = self._plan.files[0].before.encode()
-        self._append([encode(Command(receiver_session=session))])
+        self._append_raft_entries([encode(Command(receiver_session=session))])
         self._next_sequence = 0
 
-    def _store(self, batches: Sequence[tuple[Row, ServedBatch]]) -> None:
+    def _append_event_batches(self, batches: Sequence[tuple[Row, ServedBatch]]) -> None:
         state = self.relays.state
         data = []
         for _, batch in batches:
@@ -209,7 +211,7 @@ class RestoredLog:
             self._next_sequence += 1
             data.append(encode(Command(event_batch=meta), batch.packets))
         if data:
-            self._append(data)
+            self._append_raft_entries(data)
 
     def _store_last_gap(self, file: ArchivedFile) -> None:
         """Record a range of skipped events at the end of the binlog file, because a replica may be
@@ -226,23 +228,28 @@ class RestoredLog:
                 end_position=file.row.end_position,
             )
             self._next_sequence += 1
-            self._append([encode(Command(source_skip=skip))])
+            self._append_raft_entries([encode(Command(source_skip=skip))])
 
-    def _append(self, data: Sequence[bytes]) -> None:
+    def _append_raft_entries(self, data: Sequence[bytes]) -> None:
         """Append entries to the log, commit them and apply them. They are not synced until the
         restore ends.
         """
         first = self._log.last_index() + 1
-        entries = [Entry(TERM, first + at, EntryType.NORMAL, each) for at, each in enumerate(data)]
+        entries = [
+            Entry(RESTORED_RAFT_TERM, first + at, EntryType.NORMAL, each)
+            for at, each in enumerate(data)
+        ]
         last = entries[-1].index
         write = LogWrite(
-            entries=entries, hard_state=HardState(TERM, self._member.id, last), must_sync=False
+            entries=entries,
+            hard_state=HardState(RESTORED_RAFT_TERM, self._member.id, last),
+            must_sync=False,
         )
         self._log.write(write)
         self._log.publish(write)
         self.relays.apply(AppliedBatch(entries=entries))
 
-    def _check(self, file: ArchivedFile) -> None:
+    def _verify_restored_file(self, file: ArchivedFile) -> None:
         """Raise RestoreError unless the relay now has this file as it is in the archive."""
         state = self.relays.state
         held = state.files[-1] if state.files else None
@@ -266,20 +273,20 @@ def _read_ahead(
     threads: ThreadPoolExecutor,
     store: Store,
     files: Iterable[ArchivedFile],
-    pause: _Pause,
-) -> Iterator[_Chunk]:
+    pause: _RetryWaitCallback,
+) -> Iterator[_FileChunk]:
     """Yield all chunks of the files in order, reading ahead in threads. `pause` waits before a
     retry, and returns whether to give up.
     """
     reading: deque[tuple[ArchivedFile, Future[bytes]]] = deque()
 
-    def next_read() -> _Chunk:
+    def next_read() -> _FileChunk:
         file, chunk = reading.popleft()
         return file, chunk.result()
 
     for file in files:
         for number in range(len(file.chunks)):
-            read = partial(_chunk_of, store, file, number)
+            read = partial(_read_chunk, store, file, number)
             reading.append((file, threads.submit(_with_retries, read, pause)))
             if len(reading) > READ_AHEAD_CHUNKS:
                 yield next_read()
@@ -287,7 +294,7 @@ def _read_ahead(
         yield next_read()
 
 
-def _with_retries(read: Callable[[], _T], pause: _Pause) -> _T:
+def _with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
     for seconds in RETRY_DELAYS:
         try:
             return read()
@@ -299,16 +306,16 @@ def _with_retries(read: Callable[[], _T], pause: _Pause) -> _T:
     return read()
 
 
-def _chunk_of(store: Store, file: ArchivedFile, number: int) -> bytes:
+def _read_chunk(store: Store, file: ArchivedFile, number: int) -> bytes:
     try:
         return file.chunk(store, number)
     except StoreError:
-        if _is_missing(store, file):
+        if _is_object_missing(store, file):
             raise DamagedError(f"{file.key} is missing") from None
         raise
 
 
-def _is_missing(store: Store, file: ArchivedFile) -> bool:
+def _is_object_missing(store: Store, file: ArchivedFile) -> bool:
     """Return whether the store is reachable but lacks a closed file's object. Always False for an
     open file, which has several objects.
     """
@@ -318,5 +325,5 @@ def _is_missing(store: Store, file: ArchivedFile) -> bool:
         return False
 
 
-async def _no_threads(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _forbid_thread_use(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
     raise AssertionError(f"nobody reads while a log is restored: {function} {args}")

@@ -27,26 +27,28 @@ from botocore.exceptions import ConnectionError as NoConnectionError
 
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.s3_connection import READ_SECONDS_MAX, Connection
-from kingbus.inputs.reasons import connection_failure
+from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
 from kingbus.security.secrets import Secret
 
-READS_MAX: Final = 3
+READ_ATTEMPTS_MAX: Final = 3
 """The maximum number of requests for one byte range. Each further request resumes an interrupted
 response.
 """
-PUTS_MAX: Final = 4
+PUT_ATTEMPTS_MAX: Final = 4
 """The maximum number of attempts to write a small object while another client is writing it."""
 PUT_PAUSE_SECONDS: Final = 0.25
-PARTS_MAX: Final = 10_000
+MULTIPART_PARTS_MAX: Final = 10_000
 """S3's limit for the number of parts in a multipart upload."""
 
-_MISSING: Final = frozenset({"404", "NoSuchKey", "NotFound", "NoSuchUpload"})
-_DENIED: Final = frozenset({"403", "AccessDenied", "Forbidden"})
-_EXISTS: Final = frozenset({"412", "PreconditionFailed"})
-_BEING_WRITTEN: Final = frozenset({"409", "ConditionalRequestConflict", "OperationAborted"})
-_NOT_KNOWN: Final = frozenset({"501", "NotImplemented"})
-_BEYOND_END: Final = frozenset({"416", "InvalidRange"})
+_NOT_FOUND_ERROR_CODES: Final = frozenset({"404", "NoSuchKey", "NotFound", "NoSuchUpload"})
+_ACCESS_DENIED_ERROR_CODES: Final = frozenset({"403", "AccessDenied", "Forbidden"})
+_OBJECT_EXISTS_ERROR_CODES: Final = frozenset({"412", "PreconditionFailed"})
+_WRITE_CONFLICT_ERROR_CODES: Final = frozenset(
+    {"409", "ConditionalRequestConflict", "OperationAborted"}
+)
+_NOT_IMPLEMENTED_ERROR_CODES: Final = frozenset({"501", "NotImplemented"})
+_INVALID_RANGE_ERROR_CODES: Final = frozenset({"416", "InvalidRange"})
 
 _log = get_logger("archive")
 
@@ -90,23 +92,25 @@ class S3Store:
 
     @property
     def _uploader(self) -> Any:
-        return self._connection.uploader()
+        return self._connection.get_upload_client()
 
     def size(self, key: str) -> int | None:
         with self._as_store_errors("HEAD", key):
             try:
                 return int(self._client.head_object(**self._bucket_and_key(key))["ContentLength"])
             except ClientError as error:
-                if _code(error) in _MISSING:
+                if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES:
                     return None
-                if _code(error) in _DENIED and key not in self._list_keys(key):
+                if _s3_error_code(
+                    error
+                ) in _ACCESS_DENIED_ERROR_CODES and key not in self._list_keys(key):
                     return None
                 raise
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         data, deadline = bytearray(), time.monotonic() + READ_SECONDS_MAX
         with self._as_store_errors("GET", key):
-            for left in reversed(range(READS_MAX)):
+            for left in reversed(range(READ_ATTEMPTS_MAX)):
                 try:
                     self._read(key, start, size_max, data)
                     break
@@ -125,7 +129,7 @@ class S3Store:
                 **self._bucket_and_key(key), Range=f"bytes={at}-{at + size_left - 1}"
             )
         except ClientError as error:
-            if _code(error) in _BEYOND_END:
+            if _s3_error_code(error) in _INVALID_RANGE_ERROR_CODES:
                 return
             raise
         with closing(reply["Body"]) as body:
@@ -140,14 +144,17 @@ class S3Store:
 
     def put(self, key: str, data: bytes) -> None:
         with self._as_store_errors("PUT", key):
-            for left in reversed(range(PUTS_MAX)):
+            for left in reversed(range(PUT_ATTEMPTS_MAX)):
                 try:
                     self._write_if_absent(
-                        self._uploader.put_object, key, Body=data, ContentMD5=_md5(data)
+                        self._uploader.put_object,
+                        key,
+                        Body=data,
+                        ContentMD5=_content_md5_header(data),
                     )
                     break
                 except ClientError as error:
-                    if not left or _code(error) not in _BEING_WRITTEN:
+                    if not left or _s3_error_code(error) not in _WRITE_CONFLICT_ERROR_CODES:
                         raise
                     time.sleep(PUT_PAUSE_SECONDS)
 
@@ -183,7 +190,9 @@ class S3Store:
         """Find the newest unfinished upload of this key, left by an earlier process or another
         member.
         """
-        found = [each for each in self._uploads(key) if each["Key"] == self._prefix + key]
+        found = [
+            each for each in self._list_multipart_uploads(key) if each["Key"] == self._prefix + key
+        ]
         found.sort(key=lambda each: str(each.get("Initiated", "")), reverse=True)
         for each in found:
             parts = self._parts(key, each["UploadId"])
@@ -191,7 +200,7 @@ class S3Store:
                 return _UnfinishedUpload(each["UploadId"], parts)
         return None
 
-    def _uploads(self, prefix: str) -> list[dict[str, Any]]:
+    def _list_multipart_uploads(self, prefix: str) -> list[dict[str, Any]]:
         """List the unfinished multipart uploads. If the store forbids listing them, log that once
         and return an empty list.
         """
@@ -201,7 +210,7 @@ class S3Store:
             for page in pages.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix):
                 found += page.get("Uploads", ())
         except ClientError as error:
-            if _code(error) in _DENIED:
+            if _s3_error_code(error) in _ACCESS_DENIED_ERROR_CODES:
                 if self._says_denied:
                     _log.warning(
                         "unfinished uploads cannot be listed (s3:ListBucketMultipartUploads): "
@@ -210,23 +219,28 @@ class S3Store:
                         archive=self.shown,
                     )
                 self._says_denied = False
-            elif _code(error) not in _MISSING | _NOT_KNOWN:
+            elif _s3_error_code(error) not in _NOT_FOUND_ERROR_CODES | _NOT_IMPLEMENTED_ERROR_CODES:
                 raise
         return found
 
-    def _parts(self, key: str, upload: str) -> "dict[int, _Part] | None":
+    def _parts(self, key: str, upload: str) -> "dict[int, _UploadedPart] | None":
         """List an upload's parts by number; return None if the upload no longer exists or may not
         be listed.
         """
-        parts: dict[int, _Part] = {}
+        parts: dict[int, _UploadedPart] = {}
         try:
             pages = self._client.get_paginator("list_parts")
             for page in pages.paginate(**self._bucket_and_key(key), UploadId=upload):
                 for each in page.get("Parts", ()):
                     tag = each["ETag"]
-                    parts[each["PartNumber"]] = _Part(md5=tag.strip('"'), tag=tag)
+                    parts[each["PartNumber"]] = _UploadedPart(md5=tag.strip('"'), tag=tag)
         except ClientError as error:
-            if _code(error) in _MISSING | _NOT_KNOWN | _DENIED:
+            if (
+                _s3_error_code(error)
+                in _NOT_FOUND_ERROR_CODES
+                | _NOT_IMPLEMENTED_ERROR_CODES
+                | _ACCESS_DENIED_ERROR_CODES
+            ):
                 return None
             raise
         return parts
@@ -238,21 +252,23 @@ class S3Store:
         dropped = 0
         with self._as_store_errors("abort uploads in", prefix):
             oldest = time.time() - older_than_seconds
-            for each in self._uploads(prefix):
+            for each in self._list_multipart_uploads(prefix):
                 begun = each.get("Initiated")
                 if isinstance(begun, datetime) and begun.timestamp() < oldest:
-                    self._abort(each["Key"].removeprefix(self._prefix), each["UploadId"])
+                    self._abort_multipart_upload(
+                        each["Key"].removeprefix(self._prefix), each["UploadId"]
+                    )
                     dropped += 1
         return dropped
 
-    def _abort(self, key: str, upload: str) -> None:
+    def _abort_multipart_upload(self, key: str, upload: str) -> None:
         known = self._unfinished.get(key)
         if known is not None and known.upload == upload:
             del self._unfinished[key]
         try:
             self._client.abort_multipart_upload(**self._bucket_and_key(key), UploadId=upload)
         except ClientError as error:
-            if _code(error) not in _MISSING | _DENIED:
+            if _s3_error_code(error) not in _NOT_FOUND_ERROR_CODES | _ACCESS_DENIED_ERROR_CODES:
                 raise
 
     def send_part(self, key: str, known: "_UnfinishedUpload", number: int, data: bytes) -> str:
@@ -264,12 +280,12 @@ class S3Store:
                     UploadId=known.upload,
                     PartNumber=number,
                     Body=data,
-                    ContentMD5=_md5(data),
+                    ContentMD5=_content_md5_header(data),
                 )
             except ClientError as error:
-                if _code(error) in _MISSING or number in known.parts:
+                if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES or number in known.parts:
                     # The upload was removed, or the store does not accept the same part twice.
-                    self._begin_again(key, known, error)
+                    self._abort_and_raise_restart(key, known, error)
                 raise
             return str(reply["ETag"])
 
@@ -285,16 +301,18 @@ class S3Store:
                     MultipartUpload={"Parts": parts},
                 )
             except ConflictError:
-                self._abort(key, known.upload)
+                self._abort_multipart_upload(key, known.upload)
                 raise
             except ClientError as error:
-                if _code(error) in _MISSING | _BEING_WRITTEN:
-                    self._begin_again(key, known, error)
+                if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES | _WRITE_CONFLICT_ERROR_CODES:
+                    self._abort_and_raise_restart(key, known, error)
                 raise
         self._unfinished.pop(key, None)
 
-    def _begin_again(self, key: str, known: "_UnfinishedUpload", error: ClientError) -> None:
-        self._abort(key, known.upload)
+    def _abort_and_raise_restart(
+        self, key: str, known: "_UnfinishedUpload", error: ClientError
+    ) -> None:
+        self._abort_multipart_upload(key, known.upload)
         raise StoreError(
             f"{self.shown}{key}: {_error_text(error)}; restarting the upload"
         ) from None
@@ -313,9 +331,9 @@ class S3Store:
         try:
             call(**self._bucket_and_key(key), **options, IfNoneMatch="*")
         except ClientError as error:
-            if _code(error) in _EXISTS:
+            if _s3_error_code(error) in _OBJECT_EXISTS_ERROR_CODES:
                 raise ConflictError(f"{self.shown}{key} exists already") from None
-            if _code(error) not in _NOT_KNOWN:
+            if _s3_error_code(error) not in _NOT_IMPLEMENTED_ERROR_CODES:
                 raise
             call(**self._bucket_and_key(key), **options)
 
@@ -333,7 +351,7 @@ class S3Store:
         except ClientError as error:
             raise StoreError(f"{place}: {_error_text(error)}") from None
         except (NoConnectionError, HTTPClientError) as error:
-            raise StoreError(f"{place}: {connection_failure(error)}") from None
+            raise StoreError(f"{place}: {describe_connection_failure(error)}") from None
         except (BotoCoreError, OSError, ValueError) as error:
             raise StoreError(f"{place}: {type(error).__name__}: {error}") from None
         except RuntimeError as error:
@@ -358,14 +376,16 @@ class S3Upload:
 
     def put(self, data: bytes) -> bool:
         number = len(self._tags) + 1
-        if number > PARTS_MAX:
-            raise StoreError(f"{self._store.shown}{self._key}: more than {PARTS_MAX} parts")
+        if number > MULTIPART_PARTS_MAX:
+            raise StoreError(
+                f"{self._store.shown}{self._key}: more than {MULTIPART_PARTS_MAX} parts"
+            )
         md5 = hashlib.md5(data, usedforsecurity=False).hexdigest()
         part = self._known.parts.get(number)
         is_there = part is not None and part.md5 == md5
         if part is None or not is_there:
             tag = self._store.send_part(self._key, self._known, number, data)
-            part = self._known.parts[number] = _Part(md5=md5, tag=tag)
+            part = self._known.parts[number] = _UploadedPart(md5=md5, tag=tag)
         self._tags.append(part.tag)
         return not is_there
 
@@ -374,7 +394,7 @@ class S3Upload:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Part:
+class _UploadedPart:
     """An uploaded part with its ETag. If this process did not compute the part's MD5, `md5` is
     taken from the ETag.
     """
@@ -388,10 +408,10 @@ class _UnfinishedUpload:
     """An unfinished multipart upload: its upload id, and its parts by number."""
 
     upload: str
-    parts: dict[int, _Part] = field(default_factory=dict)
+    parts: dict[int, _UploadedPart] = field(default_factory=dict)
 
 
-def _md5(data: bytes) -> str:
+def _content_md5_header(data: bytes) -> str:
     return b64encode(hashlib.md5(data, usedforsecurity=False).digest()).decode()
 
 
@@ -400,6 +420,6 @@ def _error_text(error: ClientError) -> str:
     return f"{details.get('Code')} {details.get('Message', '')}"
 
 
-def _code(error: ClientError) -> str:
+def _s3_error_code(error: ClientError) -> str:
     code = error.response.get("Error", {}).get("Code")
     return str(code or error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", ""))

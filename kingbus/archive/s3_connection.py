@@ -24,13 +24,13 @@ READ_SECONDS_MAX: Final = 60.0
 """The timeout for the pause between two received packets. A whole part of 8 MiB may take longer."""
 SEND_SECONDS_MAX: Final = 60.0
 """The timeout for a stall while data is being sent."""
-ATTEMPTS: Final = 2
+SDK_REQUEST_ATTEMPTS: Final = 2
 REREAD_SECONDS: Final = 30.0
 """How soon the SDK's credentials and config files are read again if they were unusable and have not
 changed.
 """
 
-_SDK_FILES: Final = {
+_AWS_CONFIG_FILE_DEFAULTS: Final = {
     "AWS_SHARED_CREDENTIALS_FILE": "~/.aws/credentials",
     "AWS_CONFIG_FILE": "~/.aws/config",
 }
@@ -69,7 +69,7 @@ class Connection:
         """
         return self._client(CONNECT_SECONDS_MAX)
 
-    def uploader(self) -> Any:
+    def get_upload_client(self) -> Any:
         """Return the client for requests that upload data. Raises BotoCoreError or ValueError.
 
         urllib3 applies the connect timeout to sending as well. Uploads need a long timeout, while
@@ -132,7 +132,7 @@ class Connection:
             config=Config(
                 connect_timeout=connect_seconds,
                 read_timeout=READ_SECONDS_MAX,
-                retries={"total_max_attempts": ATTEMPTS, "mode": "standard"},
+                retries={"total_max_attempts": SDK_REQUEST_ATTEMPTS, "mode": "standard"},
                 # Stores other than Amazon's rarely support the newer checksums.
                 request_checksum_calculation="when_required",
                 response_checksum_validation="when_required",
@@ -145,7 +145,7 @@ def _sdk_file_versions() -> list[tuple[int, ...]]:
     removed.
     """
     versions: list[tuple[int, ...]] = []
-    for variable, default in _SDK_FILES.items():
+    for variable, default in _AWS_CONFIG_FILE_DEFAULTS.items():
         try:
             found = Path(os.path.expandvars(os.environ.get(variable, default))).expanduser().stat()
         # `expanduser` raises RuntimeError if the user has no home directory.

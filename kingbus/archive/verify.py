@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
-from kingbus.archive.archived_file import FILES, ArchivedFile
-from kingbus.archive.backup_lists import BACKUPS, newest_list
+from kingbus.archive.archived_file import FILES_KEY_PREFIX, ArchivedFile
+from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX, read_newest_backup_list
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
-from kingbus.archive.file_notes import contents_in
+from kingbus.archive.file_notes import decode_search_notes
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -23,7 +23,7 @@ from kingbus.state.gaps import missing_before
 
 PAUSES_SECONDS: Final = (1.0, 3.0)
 """The pauses between attempts to read a chunk: a busy store refuses some requests."""
-SHOWN_SETS_MAX: Final = 500
+SHOWN_GTID_CHARACTERS_MAX: Final = 500
 """The maximum number of characters of a GTID set that a message shows."""
 
 
@@ -37,28 +37,30 @@ class Fault:
     problem: str
 
 
-def faults_of(catalogue: Catalogue) -> Iterator[Fault]:
+def find_catalogue_faults(catalogue: Catalogue) -> Iterator[Fault]:
     """Yield the faults that the catalogue and the store's listing reveal, without reading any
     binlog file. Raises StoreError.
     """
-    objects = set(catalogue.store.names(FILES))
+    objects = set(catalogue.store.names(FILES_KEY_PREFIX))
     for key, why in sorted(catalogue.damaged.items()):
         yield Fault(file=key, problem=why.removeprefix(key).lstrip(": "))
     for key, error in sorted(catalogue.locked.items()):
         yield Fault(file=key, problem=f"needs key {error.key_id}, which is not in the key file")
-    yield from chain_faults(catalogue.files(), objects)
-    if isinstance(listed := newest_list(catalogue.store), DamagedError):
-        yield Fault(file=BACKUPS, problem=str(listed))
+    yield from find_missing_files_and_gaps(catalogue.files(), objects)
+    if isinstance(listed := read_newest_backup_list(catalogue.store), DamagedError):
+        yield Fault(file=BACKUPS_KEY_PREFIX, problem=str(listed))
 
 
-def chain_faults(files: Sequence[ArchivedFile], objects: Collection[str]) -> Iterator[Fault]:
+def find_missing_files_and_gaps(
+    files: Sequence[ArchivedFile], objects: Collection[str]
+) -> Iterator[Fault]:
     """Yield a fault for each file whose object is missing, and for each gap between two files."""
     for file in files:
         if file.pieces is None and file.key not in objects:
             yield Fault(file=file.row.served_name, problem=f"{file.key} is missing")
     for file, following in pairwise(files):
         if following.row.ordinal > file.row.ordinal + 1:
-            yield _gap(file, following.row, following.before)
+            yield _build_gap_fault(file, following.row, following.before)
         elif not file.is_before(following.row, following.before):
             problem = f"does not continue {file.row.served_name}: it may belong to another cluster"
             yield Fault(file=following.row.served_name, problem=problem)
@@ -75,19 +77,21 @@ def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
     ]
 
 
-def gap_to_log(files: Sequence[ArchivedFile], held: Sequence[FileRow]) -> Iterator[Fault]:
+def find_gap_before_local_log(
+    files: Sequence[ArchivedFile], held: Sequence[FileRow]
+) -> Iterator[Fault]:
     """Yield a fault if files are missing between the archive and the log, because they were purged
     before they were archived.
     """
     if files and held and held[0].ordinal > files[-1].row.ordinal + 1:
-        yield _gap(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))
+        yield _build_gap_fault(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))
 
 
-def _gap(file: ArchivedFile, following: FileRow, before: GtidSet) -> Fault:
+def _build_gap_fault(file: ArchivedFile, following: FileRow, before: GtidSet) -> Fault:
     missing = following.ordinal - file.row.ordinal - 1
     gtids = str(before.subtract(file.after))
-    if len(gtids) > SHOWN_SETS_MAX:
-        gtids = f"{gtids[:SHOWN_SETS_MAX]}..."
+    if len(gtids) > SHOWN_GTID_CHARACTERS_MAX:
+        gtids = f"{gtids[:SHOWN_GTID_CHARACTERS_MAX]}..."
     count = f"{missing} files are" if missing > 1 else "a file is"
     with_gtids = f", with the transactions {gtids}" if gtids else ""
     return Fault(file=following.served_name, problem=f"{count} missing before it{with_gtids}")
@@ -109,16 +113,16 @@ class FileCheck:
 
     def read(self, catalogue: Catalogue) -> int:
         """Verify the next chunk and return its size. Raises DamagedError or StoreError."""
-        data = self._chunk(catalogue.store)
+        data = self._read_chunk_with_retries(catalogue.store)
         if self._sum is not None:
             self._sum.update(data)
         self.next_chunk += 1
         if self.is_done and self.file.pieces is None:
-            self._check_end(catalogue)
+            self._verify_whole_file(catalogue)
         return len(data)
 
-    def _chunk(self, store: Store) -> bytes:
-        key = self.file.object_of(self.next_chunk)
+    def _read_chunk_with_retries(self, store: Store) -> bytes:
+        key = self.file.object_key_of_chunk(self.next_chunk)
         for pause in (*PAUSES_SECONDS, None):
             try:
                 return self.file.chunk(store, self.next_chunk)
@@ -134,7 +138,7 @@ class FileCheck:
                 time.sleep(pause)
         raise AssertionError("the last attempt returns or raises")
 
-    def _check_end(self, catalogue: Catalogue) -> None:
+    def _verify_whole_file(self, catalogue: Catalogue) -> None:
         if self._sum is not None and self._sum.hexdigest() != self.file.sha256:
             raise DamagedError(f"{self.file.key} does not have the SHA-256 of its entry")
         size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
@@ -144,23 +148,23 @@ class FileCheck:
         entry = catalogue.read_entry(self.file.entry_key)
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
             raise DamagedError(f"{self.file.entry_key} no longer has the checksums of its file")
-        if entry.notes and contents_in(entry.notes) is None:
+        if entry.notes and decode_search_notes(entry.notes) is None:
             raise DamagedError(
                 "the notes in its entry are damaged, which only slows searches: the file is intact"
             )
 
 
-def is_changed(catalogue: Catalogue, file: ArchivedFile) -> bool:
+def was_deleted_or_replaced(catalogue: Catalogue, file: ArchivedFile) -> bool:
     """Return whether the file has been deleted or archived in another form since `file` was loaded.
 
     Call this after reading the catalogue again. Additional pieces of an open file do not count as a
     change.
     """
-    now = by_name(catalogue.files()).get(file.row.served_name)
+    now = index_files_by_name(catalogue.files()).get(file.row.served_name)
     if now is None or now.pieces is None or file.pieces is None:
         return now != file
     return not {piece for piece, _ in file.pieces.parts} <= {piece for piece, _ in now.pieces.parts}
 
 
-def by_name(files: Sequence[ArchivedFile]) -> Mapping[str, ArchivedFile]:
+def index_files_by_name(files: Sequence[ArchivedFile]) -> Mapping[str, ArchivedFile]:
     return {file.row.served_name: file for file in files}

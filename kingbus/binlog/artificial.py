@@ -8,15 +8,15 @@ both heartbeats, without packet headers. Their form was captured from real serve
 from struct import Struct
 from typing import Final
 
-from kingbus.binlog.checksum import CRC_BYTES, with_crc
+from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FORMAT_DESCRIPTION_CREATED, FormatDescription
 from kingbus.binlog.header import FLAG_ARTIFICIAL, FLAG_IN_USE, HEADER_BYTES, BytesLike, EventHeader
 
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
-_LOG_POS: Final = 13
-_FLAGS: Final = 17
+_LOG_POS_OFFSET: Final = 13
+_HEADER_FLAGS_OFFSET: Final = 17
 _U32_MASK: Final = 0xFFFF_FFFF
 
 
@@ -41,7 +41,7 @@ def build_event(
         flags=flags,
     )
     event = header.encode() + body
-    return with_crc(event) if crc else event
+    return append_crc(event) if crc else event
 
 
 def fake_rotate(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
@@ -70,13 +70,16 @@ def format_description_for_dump(
     always has one.
     """
     changed = bytearray(event)
-    flags = int.from_bytes(changed[_FLAGS : _FLAGS + 2], "little") & ~FLAG_IN_USE
-    changed[_FLAGS : _FLAGS + 2] = flags.to_bytes(2, "little")
+    flags = (
+        int.from_bytes(changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2], "little")
+        & ~FLAG_IN_USE
+    )
+    changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2] = flags.to_bytes(2, "little")
     if not from_start:
         _U32.pack_into(changed, FORMAT_DESCRIPTION_CREATED, 0)
-        _U32.pack_into(changed, _LOG_POS, log_pos or 0)
+        _U32.pack_into(changed, _LOG_POS_OFFSET, log_pos or 0)
     if _has_crc(event):
-        return with_crc(memoryview(changed)[:-CRC_BYTES])
+        return append_crc(memoryview(changed)[:-CRC_BYTES])
     return bytes(changed)
 
 
@@ -99,12 +102,12 @@ def heartbeat_v1(file_name: str, position: int, *, server_id: int, crc: bool) ->
 def heartbeat_v2(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
     """Build a heartbeat of type 41, whose body holds the file name and the full position."""
     name = file_name.encode("utf-8")
-    number = _length_encoded(position)
+    number = _encode_lenenc_int(position)
     body = bytes((1, len(name))) + name + bytes((2, len(number))) + number + b"\0"
     return build_event(EventType.HEARTBEAT_V2, body, server_id=server_id, crc=crc, log_pos=position)
 
 
-def _length_encoded(number: int) -> bytes:
+def _encode_lenenc_int(number: int) -> bytes:
     if number < 0xFB:
         return bytes((number,))
     if number <= 0xFFFF:

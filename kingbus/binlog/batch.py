@@ -23,7 +23,7 @@ class Run:
 
 
 @dataclass(slots=True, kw_only=True)
-class VisiblePart:
+class CompletedPart:
     """The size of the leading part of a batch of events that contains no unfinished transaction.
     Only this part may be shown to replicas.
     """
@@ -57,7 +57,7 @@ class BatchBuilder:
     """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
-    visible: VisiblePart = field(default_factory=VisiblePart)
+    visible: CompletedPart = field(default_factory=CompletedPart)
     runs: list[Run] = field(default_factory=list)
     _offsets: list[NDArray[np.uint32]] = field(default_factory=list)
     _transaction_packets: list[NDArray[np.uint32]] = field(default_factory=list)
@@ -68,7 +68,7 @@ class BatchBuilder:
         self.packets += len(offsets)
         self.bytes += byte_count
 
-    def add_times(self, first: int, last: int) -> None:
+    def add_event_times(self, first: int, last: int) -> None:
         self.first_time = self.first_time or first
         self.last_time = last or self.last_time
 
@@ -104,12 +104,12 @@ class BatchBuilder:
         self.visible.events = events
         self.visible.position = position
 
-    def open_run(self) -> Run:
+    def unfinished_gtid_range(self) -> Run:
         """Return the GTID of the transaction that starts in this batch and does not end in it."""
         last = self.runs[-1]
         return Run(uuid=last.uuid, tag=last.tag, first=last.last, last=last.last)
 
-    def closed_runs(self) -> list[Run]:
+    def completed_gtid_ranges(self) -> list[Run]:
         """Return the GTIDs of the transactions that start and end in this batch."""
         if self.started == self.closed:
             return self.runs
@@ -126,7 +126,7 @@ class BatchBuilder:
         """
         packets = self.visible.packets if visible_only else self.packets
         starts = self.closed if visible_only else self.started
-        runs = self.closed_runs() if visible_only else self.runs
+        runs = self.completed_gtid_ranges() if visible_only else self.runs
         return EventBatch(
             start_position=self.start_position,
             packet_offsets=_concatenate_u32(self._offsets, packets),

@@ -60,10 +60,10 @@ class BatchCutter:
     def drop(self, stop: int) -> None:
         """Discard a packet that ends at `stop`, after making a batch of the packets before it."""
         if self.builder.packets:
-            self.emit_all()
+            self.emit_all_packets()
         self._state.buffer.base = stop
 
-    def emit_visible(self) -> None:
+    def emit_complete_transactions(self) -> None:
         """Cut a batch after the last complete transaction. The remaining packets are scanned
         again.
         """
@@ -72,7 +72,7 @@ class BatchCutter:
         if not visible.packets or state.expects_previous_gtids:
             return
         if visible.packets == builder.packets:
-            self.emit_all()
+            self.emit_all_packets()
             return
         meta = builder.describe(visible_only=True)
         meta.end_position = visible.position
@@ -80,9 +80,9 @@ class BatchCutter:
         state.cursor = visible.position
         state.transactions.open = None
         state.large = None
-        self._emit(meta, byte_count=visible.bytes, events=visible.events)
+        self._emit_batch(meta, byte_count=visible.bytes, events=visible.events)
 
-    def emit_all(self) -> None:
+    def emit_all_packets(self) -> None:
         """Make a batch of all scanned packets, even if it ends inside a transaction."""
         state = self._state
         builder = self.builder
@@ -92,15 +92,15 @@ class BatchCutter:
         meta.end_position = state.cursor
         meta.ends_in_transaction = state.transactions.open is not None
         meta.ends_in_event = state.large is not None
-        self._emit(meta, byte_count=builder.bytes, events=builder.events)
+        self._emit_batch(meta, byte_count=builder.bytes, events=builder.events)
 
-    def _emit(self, meta: EventBatch, *, byte_count: int, events: int) -> None:
+    def _emit_batch(self, meta: EventBatch, *, byte_count: int, events: int) -> None:
         state = self._state
         builder, buffer = self.builder, state.buffer
         if state.transactions.count(builder, goes_on=meta.ends_in_transaction, place=state.place()):
             meta.falls = True
         self.number(meta, byte_count, events)
-        self._note_sequence(meta)
+        self._store_first_sequence(meta)
         packets = bytes(buffer.view[buffer.base : buffer.base + byte_count])
         self.builder = BatchBuilder(0)
         buffer.base += byte_count
@@ -141,7 +141,7 @@ class BatchCutter:
         state.batched_end = state.cursor
         return skip
 
-    def _note_sequence(self, meta: EventBatch) -> None:
+    def _store_first_sequence(self, meta: EventBatch) -> None:
         """Store the first packet's sequence number in `meta` if the batch's numbers are
         consecutive.
 

@@ -21,8 +21,8 @@ from numpy.typing import NDArray
 from kingbus.binlog.errors import InconsistentTransactionError
 from kingbus.binlog.event_types import EventType
 
-Codes: TypeAlias = NDArray[np.uint8]
-Indexes: TypeAlias = NDArray[np.int64]
+EventCodeArray: TypeAlias = NDArray[np.uint8]
+IndexArray: TypeAlias = NDArray[np.int64]
 
 
 class EventClass(IntEnum):
@@ -70,7 +70,7 @@ _CLASS_OF_TYPE: Final = {
     EventType.HEARTBEAT_V2: EventClass.IGNORE,
 }
 
-CLASS_OF_TYPE: Final[Codes] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
+CLASS_OF_TYPE: Final[EventCodeArray] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
 """The class of each event type. For a QUERY it depends on the statement, and for MariaDB's GTID on
 its flags. Unknown types of later servers are allowed anywhere. If such a type starts transactions,
 the events after it are outside of any transaction, which is an error."""
@@ -80,13 +80,13 @@ for _type, _class in _CLASS_OF_TYPE.items():
 CLASS_OF_TYPE.setflags(write=False)
 
 
-def _table(*classes: EventClass) -> NDArray[np.bool_]:
+def _make_class_lookup(*classes: EventClass) -> NDArray[np.bool_]:
     table = np.zeros(256, dtype=np.bool_)
     table[list(classes)] = True
     return table
 
 
-_DECIDES_TRANSACTION_KIND: Final = _table(
+_DECIDES_TRANSACTION_KIND: Final = _make_class_lookup(
     EventClass.BEGIN,
     EventClass.END,
     EventClass.END_XA,
@@ -94,14 +94,18 @@ _DECIDES_TRANSACTION_KIND: Final = _table(
     EventClass.INCIDENT,
     EventClass.GTID_BEGIN,
 )
-_STARTS: Final = _table(EventClass.GTID, EventClass.GTID_BEGIN)
-_BEGINS: Final = _table(EventClass.BEGIN, EventClass.GTID_BEGIN)
-_ENDS: Final = _table(EventClass.END, EventClass.END_XA)
-_OUTSIDE: Final = _table(EventClass.FILE, EventClass.INCIDENT, EventClass.IGNORE)
-_NEVER_INSIDE: Final = _table(EventClass.FILE, EventClass.GTID, EventClass.GTID_BEGIN)
+_IS_GTID_CLASS: Final = _make_class_lookup(EventClass.GTID, EventClass.GTID_BEGIN)
+_IS_BEGIN_CLASS: Final = _make_class_lookup(EventClass.BEGIN, EventClass.GTID_BEGIN)
+_IS_END_CLASS: Final = _make_class_lookup(EventClass.END, EventClass.END_XA)
+_ALLOWED_OUTSIDE_TRANSACTION: Final = _make_class_lookup(
+    EventClass.FILE, EventClass.INCIDENT, EventClass.IGNORE
+)
+_FORBIDDEN_IN_TRANSACTION: Final = _make_class_lookup(
+    EventClass.FILE, EventClass.GTID, EventClass.GTID_BEGIN
+)
 
 
-QUERY_HEAD: Final = 16
+QUERY_PREFIX_BYTES: Final = 16
 """How many leading bytes of a statement suffice to classify it."""
 
 
@@ -111,7 +115,7 @@ def classify_query(text: bytes) -> EventClass:
         return EventClass.BEGIN
     if text.startswith(b"COMMIT"):
         return EventClass.END
-    head = text[:QUERY_HEAD].upper()
+    head = text[:QUERY_PREFIX_BYTES].upper()
     if head.startswith(b"ROLLBACK") and not head.startswith(b"ROLLBACK TO "):
         return EventClass.END
     if head.startswith(b"XA ROLLBACK"):
@@ -119,7 +123,7 @@ def classify_query(text: bytes) -> EventClass:
     return EventClass.STATEMENT
 
 
-class Phase(IntEnum):
+class TransactionPhase(IntEnum):
     """How far the parser is into the current transaction."""
 
     BEFORE_STATEMENT = 0
@@ -134,11 +138,11 @@ class OpenTransaction:
 
     stop: int = 0
     """The transaction's end position according to its GTID event; 0 if unknown."""
-    phase: Phase = Phase.BEFORE_STATEMENT
+    phase: TransactionPhase = TransactionPhase.BEFORE_STATEMENT
 
 
 @dataclass(slots=True, kw_only=True)
-class Split:
+class TransactionBoundaries:
     """Where transactions start and end in a run of events.
 
     `starts[i]` is the first event of the i-th transaction that starts in the run, and `stops[i]`
@@ -147,8 +151,8 @@ class Split:
     there was none or it continues.
     """
 
-    starts: Indexes
-    stops: Indexes
+    starts: IndexArray
+    stops: IndexArray
     carried_stop: int
     open: OpenTransaction | None
 
@@ -172,20 +176,20 @@ class OutsideTransactionError(InconsistentTransactionError):
 
 
 def split_by_length(
-    codes: Codes,
-    ends: Indexes,
-    lengths: Indexes,
+    codes: EventCodeArray,
+    ends: IndexArray,
+    lengths: IndexArray,
     *,
     position: int,
     carried: OpenTransaction | None,
-) -> Split:
+) -> TransactionBoundaries:
     """Split a run of events into transactions, using the lengths in its GTID events.
 
     `codes` are the classes of the events, `ends` the positions after each of them, and `position`
     is where the first event starts. `lengths` has an element for each GTID event. Raises
     InconsistentTransactionError if the lengths do not match the events.
     """
-    starts = np.flatnonzero(_STARTS[codes])
+    starts = np.flatnonzero(_IS_GTID_CLASS[codes])
     begins = np.where(starts > 0, ends[starts - 1], position) if len(starts) else starts
     stop_positions = begins + lengths
     if carried is not None:
@@ -209,24 +213,26 @@ def split_by_length(
     return _validated_split(codes, starts, stops, carried=carried, open_after=open_after)
 
 
-def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
+def split_by_rules(
+    codes: EventCodeArray, *, carried: OpenTransaction | None
+) -> TransactionBoundaries:
     """Split a run of events into transactions by MySQL's rules, if GTID events have no lengths.
 
     Raises InconsistentTransactionError if the events contradict the rules.
     """
     size = len(codes)
-    starts = np.flatnonzero(_STARTS[codes])
+    starts = np.flatnonzero(_IS_GTID_CLASS[codes])
     # Find the event that decides whether each transaction is a single statement. The search starts
     # after a plain GTID event, but at a GTID event that is also a BEGIN.
     begins = starts + (codes[starts] == EventClass.GTID)
     if carried is not None:
         begins = np.concatenate(([0], begins))
     deciders = np.append(np.flatnonzero(_DECIDES_TRANSACTION_KIND[codes]), size)
-    ends = np.append(np.flatnonzero(_ENDS[codes]), size)
+    ends = np.append(np.flatnonzero(_IS_END_CLASS[codes]), size)
     deciding = deciders[np.searchsorted(deciders, begins)]
-    is_begun = _BEGINS[np.append(codes, np.uint8(EventClass.FILE))[deciding]]
+    is_begun = _IS_BEGIN_CLASS[np.append(codes, np.uint8(EventClass.FILE))[deciding]]
     search = np.where(is_begun, deciding + 1, deciding)
-    if carried is not None and carried.phase is Phase.INSIDE:
+    if carried is not None and carried.phase is TransactionPhase.INSIDE:
         search[0] = 0
         is_begun[0] = True
     by_end = ends[np.searchsorted(ends, np.minimum(search, size))]
@@ -237,18 +243,20 @@ def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
     open_after = None
     if closed < len(stops):
         inside = bool(is_begun[-1])
-        open_after = OpenTransaction(phase=Phase.INSIDE if inside else Phase.BEFORE_STATEMENT)
+        open_after = OpenTransaction(
+            phase=TransactionPhase.INSIDE if inside else TransactionPhase.BEFORE_STATEMENT
+        )
     return _validated_split(codes, starts, stops[:closed], carried=carried, open_after=open_after)
 
 
 def _validated_split(
-    codes: Codes,
-    starts: Indexes,
-    stops: Indexes,
+    codes: EventCodeArray,
+    starts: IndexArray,
+    stops: IndexArray,
     *,
     carried: OpenTransaction | None,
     open_after: OpenTransaction | None,
-) -> Split:
+) -> TransactionBoundaries:
     """Check that each event is inside or outside of a transaction, as its class requires."""
     size = len(codes)
     depth = np.zeros(size + 1, dtype=np.int8)
@@ -260,11 +268,11 @@ def _validated_split(
     if depth.min() < 0 or depth.max() > 1:
         raise InconsistentTransactionError("a transaction starts inside another one")
     inside = depth[:-1].astype(np.bool_)
-    never = _NEVER_INSIDE[codes]
+    never = _FORBIDDEN_IN_TRANSACTION[codes]
     never[starts] = False
     if (never & inside).any():
         raise InconsistentTransactionError("a transaction continues after the event that ends it")
-    outside = ~inside & ~_OUTSIDE[codes]
+    outside = ~inside & ~_ALLOWED_OUTSIDE_TRANSACTION[codes]
     if outside.any():
         event = int(outside.argmax())
         raise OutsideTransactionError(
@@ -273,7 +281,9 @@ def _validated_split(
     carried_stop = -1
     if carried is not None and len(stops):
         carried_stop, stops = int(stops[0]), stops[1:]
-    return Split(starts=starts, stops=stops, carried_stop=carried_stop, open=open_after)
+    return TransactionBoundaries(
+        starts=starts, stops=stops, carried_stop=carried_stop, open=open_after
+    )
 
 
 class TransactionBoundaryParser:
@@ -282,7 +292,7 @@ class TransactionBoundaryParser:
     __slots__ = ("phase",)
 
     def __init__(self, carried: OpenTransaction | None = None) -> None:
-        self.phase: Phase | None = None if carried is None else carried.phase
+        self.phase: TransactionPhase | None = None if carried is None else carried.phase
 
     def feed(self, code: int) -> tuple[bool, bool]:
         """Process the next event's class, and return whether it starts and whether it ends a
@@ -304,25 +314,29 @@ class TransactionBoundaryParser:
                 if before is not None:
                     raise InconsistentTransactionError("a transaction starts inside another one")
                 is_begun = code == EventClass.GTID_BEGIN
-                self.phase = Phase.INSIDE if is_begun else Phase.BEFORE_STATEMENT
+                self.phase = (
+                    TransactionPhase.INSIDE if is_begun else TransactionPhase.BEFORE_STATEMENT
+                )
                 return True, False
             case EventClass.BEGIN:
-                self.phase = Phase.INSIDE
+                self.phase = TransactionPhase.INSIDE
                 return before is None, False
             case EventClass.PRE_STATEMENT:
                 if before is None:
-                    self.phase = Phase.BEFORE_STATEMENT
+                    self.phase = TransactionPhase.BEFORE_STATEMENT
                 return before is None, False
             case EventClass.INCIDENT if before is None:
                 return False, False
-            case EventClass.STATEMENT | EventClass.INCIDENT if before is Phase.INSIDE:
+            case EventClass.STATEMENT | EventClass.INCIDENT if before is TransactionPhase.INSIDE:
                 return False, False
             case _:
                 self.phase = None
                 return before is None, True
 
 
-def split_event_by_event(codes: Codes, *, carried: OpenTransaction | None) -> Split:
+def split_event_by_event(
+    codes: EventCodeArray, *, carried: OpenTransaction | None
+) -> TransactionBoundaries:
     """Split a run like `split_by_rules`, for streams whose transactions may lack a GTID event.
 
     Raises InconsistentTransactionError.
@@ -340,7 +354,7 @@ def split_event_by_event(codes: Codes, *, carried: OpenTransaction | None) -> Sp
     if carried is not None and stops and (not starts or stops[0] <= starts[0]):
         carried_stop = stops.pop(0)
     phase = parser.phase
-    return Split(
+    return TransactionBoundaries(
         starts=np.array(starts, dtype=np.int64),
         stops=np.array(stops, dtype=np.int64),
         carried_stop=carried_stop,

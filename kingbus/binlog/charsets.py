@@ -5,9 +5,9 @@ The numbers are those of MySQL 9.7 and MariaDB 10.11 (`information_schema.collat
 
 from typing import Final
 
-BINARY: Final = 63
+BINARY_COLLATION_ID: Final = 63
 
-_CODECS: Final[dict[str, tuple[int | range, ...]]] = {
+_COLLATION_IDS_BY_CODEC: Final[dict[str, tuple[int | range, ...]]] = {
     "ascii": (11, 65),
     "big5": (1, 84),
     "cp1250": (26, 34, 44, 66, 99),
@@ -42,37 +42,43 @@ _CODECS: Final[dict[str, tuple[int | range, ...]]] = {
     "utf-32-be": (60, 61, range(160, 184)),
     "utf-8": (33, 45, 46, 76, 83, range(192, 248), range(255, 512)),
 }
-_BY_NUMBER: Final = {
+_CODEC_BY_COLLATION_ID: Final = {
     number: codec
-    for codec, parts in _CODECS.items()
+    for codec, parts in _COLLATION_IDS_BY_CODEC.items()
     for part in parts
     for number in (part if isinstance(part, range) else (part,))
 }
-_MARIADB: Final = {64: "utf-8", 96: "utf-8", 128: "utf-16-be", 160: "utf-16-be", 224: "utf-32-be"}
+_MARIADB_COLLATION_CODECS: Final = {
+    64: "utf-8",
+    96: "utf-8",
+    128: "utf-16-be",
+    160: "utf-16-be",
+    224: "utf-32-be",
+}
 """The codecs of MariaDB's own collations from number 512 on, by the offset of each group of 32."""
-_UCA_1400: Final = ("utf-8", "utf-8", "utf-16-be", "utf-16-be", "utf-32-be")
+_UCA_1400_CODECS: Final = ("utf-8", "utf-8", "utf-16-be", "utf-16-be", "utf-32-be")
 """The codecs of MariaDB's collations from number 2048 on, 256 numbers for each character set."""
 _UNDEFINED_IN_CP1252: Final = {0xDC00 + byte: byte for byte in (0x81, 0x8D, 0x8F, 0x90, 0x9D)}
 
 
-def codec_of(collation: int) -> str:
+def codec_for_collation(collation: int) -> str:
     """Return Python's codec for a collation's character set, or "" for binary and unknown ones."""
     if collation < 512:
-        return _BY_NUMBER.get(collation, "")
+        return _CODEC_BY_COLLATION_ID.get(collation, "")
     if collation < 1024:
-        return _MARIADB.get((collation - 512) & ~31, "")
+        return _MARIADB_COLLATION_CODECS.get((collation - 512) & ~31, "")
     # MariaDB's NO PAD collations have the id of the padded collation plus 1024.
     if collation < 2048:
-        return codec_of(collation - 1024)
+        return codec_for_collation(collation - 1024)
     group = (collation - 2048) >> 8
-    return _UCA_1400[group] if group < len(_UCA_1400) else ""
+    return _UCA_1400_CODECS[group] if group < len(_UCA_1400_CODECS) else ""
 
 
 def decode(data: bytes, collation: int) -> str | None:
     """Decode text in a collation's character set. Return None if it is invalid, binary or
     unknown.
     """
-    codec = codec_of(collation)
+    codec = codec_for_collation(collation)
     if not codec:
         return None
     try:
@@ -84,7 +90,7 @@ def decode(data: bytes, collation: int) -> str | None:
         return None
 
 
-def text_of(data: bytes, collation: int) -> str:
+def decode_for_display(data: bytes, collation: int) -> str:
     """Decode text for display, falling back to UTF-8 with replacement characters."""
     text = decode(data, collation)
     return data.decode(errors="replace") if text is None else text

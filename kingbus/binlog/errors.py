@@ -80,7 +80,7 @@ class SourceLostTailError(SourceError):
     )
 
 
-class BeginsInsideError(SourceError):
+class DumpStartsMidFileError(SourceError):
     """The source starts in the middle of a file that the relay does not have.
 
     MariaDB 11.4 and later do this because of their GTID index. Ask for the file's head first.
@@ -91,7 +91,7 @@ class BeginsInsideError(SourceError):
         self.file_name = file_name
 
 
-class HeadReceivedError(SourceError):
+class FileHeadReceivedError(SourceError):
     """The requested first events of a file were received, so the dump is no longer needed."""
 
 
@@ -142,7 +142,7 @@ class InconsistentTransactionError(SourceError):
     fatal = True
 
 
-class FallingNumberError(InconsistentTransactionError):
+class SequenceOutOfOrderError(InconsistentTransactionError):
     """Sequence numbers decrease within a MariaDB domain, and a cluster node of an earlier version
     would serve such a log wrongly.
     """
@@ -154,7 +154,7 @@ class HalfTransactionError(InconsistentTransactionError):
     """A file ends inside a transaction, which its server was writing when it crashed."""
 
 
-_SAME_REPLICA = 4052  # MariaDB sends this error code for a duplicate server id.
+_DUPLICATE_SERVER_ID_CODE = 4052  # MariaDB sends this error code for a duplicate server id.
 _BROKEN_FILE_TEXTS = (
     "truncated in the middle of event",
     "bogus data in log event",
@@ -199,12 +199,12 @@ TEMPORARY_ERROR_CODES: Final = frozenset(
 )
 """Temporary errors of MySQL and MariaDB servers."""
 
-_SWITCHED_TOO_EARLY: Final = (
+_GTID_MODE_TOO_EARLY_HINT: Final = (
     "The relay lacks transactions from before gtid_mode was ON. Set it to ON_PERMISSIVE at the "
     "source until the relay has them, and: kingbus source start"
 )
 
-OPERATOR_CODES: Final = frozenset(
+FATAL_SERVER_ERROR_CODES: Final = frozenset(
     (
         1044,  # The account may not access the database.
         1045,  # The server denied the login.
@@ -229,7 +229,7 @@ one.
 """
 
 
-def error_fields(payload: bytes) -> tuple[int, str, str]:
+def parse_err_packet(payload: bytes) -> tuple[int, str, str]:
     """Return the code, SQL state and message of an ERR packet.
 
     The layout is 0xff, the code as u16, `#` with five characters of state, and the message.
@@ -241,7 +241,7 @@ def error_fields(payload: bytes) -> tuple[int, str, str]:
     return code, state, text.decode("utf-8", "replace")
 
 
-def error_packet(code: int, sqlstate: str, message: str) -> SourceError:
+def exception_for_err_packet(code: int, sqlstate: str, message: str) -> SourceError:
     """Return the exception that fits an ERR packet in the source's dump."""
     if code == 1236:
         lowered = message.lower()
@@ -255,11 +255,11 @@ def error_packet(code: int, sqlstate: str, message: str) -> SourceError:
         if "could not find first log file name" in lowered:
             return UnknownFileError(code, sqlstate, message)
         if "cannot replicate anonymous transaction" in lowered:
-            hint = _SWITCHED_TOO_EARLY if "gtid_mode = on" in lowered else ""
+            hint = _GTID_MODE_TOO_EARLY_HINT if "gtid_mode = on" in lowered else ""
             return AnonymousTransactionError(f"error {code} ({sqlstate}): {message}", hint=hint)
         if any(text in lowered for text in _BROKEN_FILE_TEXTS):
             return BrokenFileError(code, sqlstate, message)
-    if code == _SAME_REPLICA:
+    if code == _DUPLICATE_SERVER_ID_CODE:
         return ReplacedAtSourceError(code, sqlstate, message)
-    kind = FatalSourceErrorPacket if code in OPERATOR_CODES else SourceErrorPacket
+    kind = FatalSourceErrorPacket if code in FATAL_SERVER_ERROR_CODES else SourceErrorPacket
     return kind(code, sqlstate, message)

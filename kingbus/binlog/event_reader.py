@@ -9,46 +9,52 @@ import numpy as np
 from numpy.typing import NDArray
 
 from kingbus.binlog.batch import Run
-from kingbus.binlog.boundary import QUERY_HEAD, Codes, EventClass, Indexes, classify_query
+from kingbus.binlog.boundary import (
+    QUERY_PREFIX_BYTES,
+    EventClass,
+    EventCodeArray,
+    IndexArray,
+    classify_query,
+)
 from kingbus.binlog.errors import AnonymousTransactionError, MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     GTID_BYTES_MIN,
-    GTID_NUMBER,
-    GTID_TIMESTAMP,
+    GTID_NUMBER_OFFSET,
     GTID_TIMESTAMP_BYTES,
-    GTID_UUID,
+    GTID_TIMESTAMP_OFFSET,
+    GTID_UUID_OFFSET,
     QUERY_POST_HEADER,
-    QUERY_SCHEMA_LENGTH,
-    QUERY_STATUS_LENGTH,
+    QUERY_SCHEMA_LENGTH_OFFSET,
+    QUERY_STATUS_LENGTH_OFFSET,
     Gtid,
 )
-from kingbus.binlog.gtid import GTID_NUMBER_MAX, is_tag
+from kingbus.binlog.gtid import GTID_NUMBER_MAX, is_valid_gtid_tag
 from kingbus.binlog.mariadb import (
-    COMPLETED_XA,
-    GTID_DOMAIN,
-    GTID_FLAGS,
-    GTID_SEQUENCE,
-    GTID_SERVER,
-    STANDALONE,
+    FLAG_COMPLETED_XA,
+    FLAG_STANDALONE,
+    GTID_DOMAIN_OFFSET,
+    GTID_FLAGS_OFFSET,
+    GTID_SEQUENCE_OFFSET,
+    GTID_SERVER_ID_OFFSET,
 )
 from kingbus.binlog.mariadb import GTID_BYTES_MIN as MARIADB_GTID_BYTES_MIN
-from kingbus.binlog.mariadb_gtid import key_of
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.binlog.receive_buffer import ReceiveBuffer
-from kingbus.binlog.tagged_gtids import TAG_WORDS, read_tagged
+from kingbus.binlog.tagged_gtids import TAG_LENGTH_IN_WORDS, decode_tagged_gtids
 
-LENGTH_MAX: Final = 1 << 62
+TRANSACTION_LENGTH_MAX: Final = 1 << 62
 """The longest transaction in bytes, so that sums with positions fit in 64 bits."""
 
-_INTEGER_BYTES: Final = np.ones(256, dtype=np.int64)
+_LENENC_SIZE_BY_FIRST_BYTE: Final = np.ones(256, dtype=np.int64)
 """The size of a length-encoded integer, by its first byte. The invalid first bytes 0xFB and 0xFF
 get a size that never fits.
 """
-_INTEGER_BYTES[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
+_LENENC_SIZE_BY_FIRST_BYTE[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
 
-_BEGIN: Final = int.from_bytes(b"BEGI", "little")
-_COMMIT: Final = int.from_bytes(b"COMM", "little")
-_COMMIT_END: Final = int.from_bytes(b"IT", "little")
+_BEGIN_FIRST_WORD: Final = int.from_bytes(b"BEGI", "little")
+_COMMIT_FIRST_WORD: Final = int.from_bytes(b"COMM", "little")
+_COMMIT_LAST_BYTES: Final = int.from_bytes(b"IT", "little")
 _MAY_START_BOUNDARY: Final = np.zeros(256, dtype=np.bool_)
 _MAY_START_BOUNDARY[list(b"BCRXbcrx")] = True
 
@@ -67,8 +73,8 @@ class EventReader:
         self.crc_bytes = crc_bytes
 
     def gtids(
-        self, places: Indexes, stops: Indexes, types: Codes, *, allow_anonymous: bool
-    ) -> tuple[Indexes, list[Run]]:
+        self, places: IndexArray, stops: IndexArray, types: EventCodeArray, *, allow_anonymous: bool
+    ) -> tuple[IndexArray, list[Run]]:
         """Read the transaction lengths (0 if unknown) and the GTIDs from GTID events.
 
         Raises MalformedEventError and AnonymousTransactionError.
@@ -77,29 +83,29 @@ class EventReader:
             return places, []
         stops = stops - self.crc_bytes
         if types[0] == EventType.GTID_MARIADB and (types == EventType.GTID_MARIADB).all():
-            return np.zeros(len(places), dtype=np.int64), self._mariadb_gtids(places, stops)
+            return np.zeros(len(places), dtype=np.int64), self._read_mariadb_gtids(places, stops)
         if (types != EventType.GTID).any():
             if allow_anonymous and (types == EventType.ANONYMOUS_GTID).all():
                 if (stops - places < GTID_BYTES_MIN).any():
                     raise MalformedEventError("a GTID event is too short")
                 anonymous = Run(uuid=b"", tag="", first=1, last=len(places))
-                return self._lengths(places, stops), [anonymous]
+                return self._read_transaction_lengths(places, stops), [anonymous]
             found = self._gtids_with_tags(places, stops, types)
             if found is not None:
                 return found
             return self._gtids_one_by_one(places, stops, types, allow_anonymous=allow_anonymous)
         if (stops - places < GTID_BYTES_MIN).any():
             raise MalformedEventError("a GTID event is too short")
-        u64 = self._buffer.unaligned("<u8")
-        high, low = u64[places + GTID_UUID], u64[places + GTID_UUID + 8]
-        numbers = u64[places + GTID_NUMBER]
+        u64 = self._buffer.unaligned_int_view("<u8")
+        high, low = u64[places + GTID_UUID_OFFSET], u64[places + GTID_UUID_OFFSET + 8]
+        numbers = u64[places + GTID_NUMBER_OFFSET]
         # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
         # limits.
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
-        firsts, lasts = _runs(changes)
+        firsts, lasts = _consecutive_range_bounds(changes)
         runs = [
             Run(
                 uuid=bytes(self._buffer.view[place : place + 16]),
@@ -108,14 +114,14 @@ class EventReader:
                 last=int(numbers[last]),
             )
             for first, last, place in zip(
-                firsts, lasts, (places[firsts] + GTID_UUID).tolist(), strict=True
+                firsts, lasts, (places[firsts] + GTID_UUID_OFFSET).tolist(), strict=True
             )
         ]
-        return self._lengths(places, stops), runs
+        return self._read_transaction_lengths(places, stops), runs
 
     def _gtids_with_tags(
-        self, places: Indexes, stops: Indexes, types: Codes
-    ) -> tuple[Indexes, list[Run]] | None:
+        self, places: IndexArray, stops: IndexArray, types: EventCodeArray
+    ) -> tuple[IndexArray, list[Run]] | None:
         """Read a mix of plain and tagged GTID events. Return None if they must be read one by
         one.
         """
@@ -123,27 +129,27 @@ class EventReader:
         plain = np.flatnonzero(types == EventType.GTID)
         if len(tagged) + len(plain) < len(places):
             return None
-        found = read_tagged(self._buffer, places[tagged], stops[tagged])
-        if found is None or (found.lengths > LENGTH_MAX).any():
+        found = decode_tagged_gtids(self._buffer, places[tagged], stops[tagged])
+        if found is None or (found.lengths > TRANSACTION_LENGTH_MAX).any():
             return None
         if (stops[plain] - places[plain] < GTID_BYTES_MIN).any():
             return None
-        u64, at = self._buffer.unaligned("<u8"), places[plain]
+        u64, at = self._buffer.unaligned_int_view("<u8"), places[plain]
         # Build one row for each event: the uuid, the tag and the tag's length, which together
         # identify a run, and then the transaction number.
-        rows = np.zeros((len(places), 2 + TAG_WORDS + 2), dtype=np.uint64)
-        rows[plain, 0], rows[plain, 1] = u64[at + GTID_UUID], u64[at + GTID_UUID + 8]
-        rows[plain, -1] = u64[at + GTID_NUMBER]
-        rows[tagged, :2], rows[tagged, 2 : 2 + TAG_WORDS] = found.uuids, found.tags
+        rows = np.zeros((len(places), 2 + TAG_LENGTH_IN_WORDS + 2), dtype=np.uint64)
+        rows[plain, 0], rows[plain, 1] = u64[at + GTID_UUID_OFFSET], u64[at + GTID_UUID_OFFSET + 8]
+        rows[plain, -1] = u64[at + GTID_NUMBER_OFFSET]
+        rows[tagged, :2], rows[tagged, 2 : 2 + TAG_LENGTH_IN_WORDS] = found.uuids, found.tags
         rows[tagged, -2], rows[tagged, -1] = found.tag_lengths, found.numbers
         if (rows[:, -1] - np.uint64(1) > np.uint64(GTID_NUMBER_MAX - 1)).any():
             return None
         lengths = np.zeros(len(places), dtype=np.int64)
-        lengths[plain] = self._lengths(places[plain], stops[plain])
+        lengths[plain] = self._read_transaction_lengths(places[plain], stops[plain])
         lengths[tagged] = found.lengths.astype(np.int64)
         changes = (rows[1:, :-1] != rows[:-1, :-1]).any(axis=1)
         changes |= rows[1:, -1] != rows[:-1, -1] + np.uint64(1)
-        firsts, lasts = _runs(changes)
+        firsts, lasts = _consecutive_range_bounds(changes)
         names = [rows[first, :-1].tobytes() for first in firsts]
         runs = [
             Run(
@@ -154,26 +160,26 @@ class EventReader:
             )
             for name, first, last in zip(names, firsts, lasts, strict=True)
         ]
-        if not all(map(is_tag, {run.tag for run in runs} - {""})):
+        if not all(map(is_valid_gtid_tag, {run.tag for run in runs} - {""})):
             return None
         return lengths, runs
 
-    def _mariadb_gtids(self, places: Indexes, stops: Indexes) -> list[Run]:
+    def _read_mariadb_gtids(self, places: IndexArray, stops: IndexArray) -> list[Run]:
         if (stops - places < MARIADB_GTID_BYTES_MIN).any():
             raise MalformedEventError("a GTID event is too short")
-        u32, u64 = self._buffer.unaligned("<u4"), self._buffer.unaligned("<u8")
-        domains, servers = u32[places + GTID_DOMAIN], u32[places + GTID_SERVER]
-        numbers = u64[places + GTID_SEQUENCE]
+        u32, u64 = self._buffer.unaligned_int_view("<u4"), self._buffer.unaligned_int_view("<u8")
+        domains, servers = u32[places + GTID_DOMAIN_OFFSET], u32[places + GTID_SERVER_ID_OFFSET]
+        numbers = u64[places + GTID_SEQUENCE_OFFSET]
         # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
         # limits.
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (domains[1:] != domains[:-1]) | (servers[1:] != servers[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
-        firsts, lasts = _runs(changes)
+        firsts, lasts = _consecutive_range_bounds(changes)
         return [
             Run(
-                uuid=key_of(int(domains[first]), int(servers[first])),
+                uuid=make_domain_server_key(int(domains[first]), int(servers[first])),
                 tag="",
                 first=int(numbers[first]),
                 last=int(numbers[last]),
@@ -181,19 +187,21 @@ class EventReader:
             for first, last in zip(firsts, lasts, strict=True)
         ]
 
-    def gtid_classes(self, places: Indexes, types: Codes) -> Codes:
+    def classify_gtid_events(self, places: IndexArray, types: EventCodeArray) -> EventCodeArray:
         """Return the class of each GTID event. MariaDB's GTID event usually also replaces BEGIN."""
         classes = np.full(len(places), EventClass.GTID, dtype=np.uint8)
         if not len(places):
             return classes
-        flags = self._buffer.bytes8[places + GTID_FLAGS]
-        begins = (types == EventType.GTID_MARIADB) & ((flags & (STANDALONE | COMPLETED_XA)) == 0)
+        flags = self._buffer.bytes8[places + GTID_FLAGS_OFFSET]
+        begins = (types == EventType.GTID_MARIADB) & (
+            (flags & (FLAG_STANDALONE | FLAG_COMPLETED_XA)) == 0
+        )
         classes[begins] = EventClass.GTID_BEGIN
         return classes
 
     def _gtids_one_by_one(
-        self, places: Indexes, stops: Indexes, types: Codes, *, allow_anonymous: bool
-    ) -> tuple[Indexes, list[Run]]:
+        self, places: IndexArray, stops: IndexArray, types: EventCodeArray, *, allow_anonymous: bool
+    ) -> tuple[IndexArray, list[Run]]:
         """Read GTID events in a Python loop, as the fallback for tagged or anonymous
         transactions.
         """
@@ -212,7 +220,10 @@ class EventReader:
                 else None
             )
             number = gtid.number if gtid.uuid else 1 if last is None else last.last + 1
-            if not 0 < number <= GTID_NUMBER_MAX or gtid.transaction_length > LENGTH_MAX:
+            if (
+                not 0 < number <= GTID_NUMBER_MAX
+                or gtid.transaction_length > TRANSACTION_LENGTH_MAX
+            ):
                 raise MalformedEventError("a GTID event has an invalid GTID or transaction length")
             if last is not None and last.last + 1 == number:
                 last.last = number
@@ -221,46 +232,48 @@ class EventReader:
             lengths.append(gtid.transaction_length)
         return np.array(lengths, dtype=np.int64), runs
 
-    def _lengths(self, places: Indexes, stops: Indexes) -> Indexes:
+    def _read_transaction_lengths(self, places: IndexArray, stops: IndexArray) -> IndexArray:
         """Read each GTID event's transaction length, which follows its one or two timestamps."""
         bytes8 = self._buffer.bytes8
-        at = places + (GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES)
+        at = places + (GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES)
         has_length = at < stops
         at += (bytes8[at - 1] >> 7).astype(np.int64) * GTID_TIMESTAMP_BYTES
         has_length &= at < stops
         lead = bytes8[at]
         lengths: NDArray[np.uint64] = lead.astype(np.uint64)
         if (lead >= 0xFB).any():
-            if (has_length & (at + _INTEGER_BYTES[lead] > stops)).any():
+            if (has_length & (at + _LENENC_SIZE_BY_FIRST_BYTE[lead] > stops)).any():
                 raise MalformedEventError("a GTID event has an invalid transaction length")
-            wide = self._buffer.unaligned("<u8")[at + 1]
+            wide = self._buffer.unaligned_int_view("<u8")[at + 1]
             lengths = np.where(lead == 0xFC, wide & 0xFFFF, lengths)
             lengths = np.where(lead == 0xFD, wide & 0xFF_FFFF, lengths)
             lengths = np.where(lead == 0xFE, wide, lengths)
         lengths[~has_length] = 0
-        if (lengths > LENGTH_MAX).any():
+        if (lengths > TRANSACTION_LENGTH_MAX).any():
             raise MalformedEventError("a GTID event has an invalid transaction length")
         return lengths.astype(np.int64)
 
-    def query_classes(self, places: Indexes, stops: Indexes) -> Codes:
+    def classify_query_events(self, places: IndexArray, stops: IndexArray) -> EventCodeArray:
         """Return the class of each QUERY event by its statement. Raises MalformedEventError."""
         classes = np.full(len(places), EventClass.STATEMENT, dtype=np.uint8)
         if not len(places):
             return classes
         buffer = self._buffer
-        bytes8, u16 = buffer.bytes8, buffer.unaligned("<u2")
+        bytes8, u16 = buffer.bytes8, buffer.unaligned_int_view("<u2")
         if (stops - places < QUERY_POST_HEADER + 1 + self.crc_bytes).any():
             raise MalformedEventError("a QUERY event is too short")
         stops = stops - self.crc_bytes
         texts = places + (QUERY_POST_HEADER + 1)
-        texts += u16[places + QUERY_STATUS_LENGTH]
-        texts += bytes8[places + QUERY_SCHEMA_LENGTH]
+        texts += u16[places + QUERY_STATUS_LENGTH_OFFSET]
+        texts += bytes8[places + QUERY_SCHEMA_LENGTH_OFFSET]
         lengths = stops - texts
         if (lengths < 0).any():
             raise MalformedEventError("the parts of a QUERY event are longer than the event")
-        words = buffer.unaligned("<u4")[texts]
-        is_begin = (lengths == 5) & (words == _BEGIN) & (bytes8[texts + 4] == ord("N"))
-        is_commit = (lengths == 6) & (words == _COMMIT) & (u16[texts + 4] == _COMMIT_END)
+        words = buffer.unaligned_int_view("<u4")[texts]
+        is_begin = (lengths == 5) & (words == _BEGIN_FIRST_WORD) & (bytes8[texts + 4] == ord("N"))
+        is_commit = (
+            (lengths == 6) & (words == _COMMIT_FIRST_WORD) & (u16[texts + 4] == _COMMIT_LAST_BYTES)
+        )
         classes[is_begin] = EventClass.BEGIN
         classes[is_commit] = EventClass.END
         # The other relevant statements start with one of a few letters, in either case.
@@ -268,12 +281,12 @@ class EventReader:
         for query in np.flatnonzero(rest).tolist():
             start, stop = int(texts[query]), int(stops[query])
             classes[query] = classify_query(
-                bytes(buffer.view[start : min(stop, start + QUERY_HEAD)])
+                bytes(buffer.view[start : min(stop, start + QUERY_PREFIX_BYTES)])
             )
         return classes
 
 
-def _runs(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
+def _consecutive_range_bounds(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
     """Return the first and the last index of each range of consecutive GTIDs. `changes` is true
     after the last event of a range.
     """

@@ -64,7 +64,7 @@ class EventType(IntEnum):
     DELETE_ROWS_COMPRESSED = 171
 
 
-ROWS_TYPES: Final = frozenset(
+ROW_EVENT_TYPES: Final = frozenset(
     {
         EventType.WRITE_ROWS_V1,
         EventType.UPDATE_ROWS_V1,
@@ -77,7 +77,9 @@ ROWS_TYPES: Final = frozenset(
 )
 """MySQL's event types that carry changed rows."""
 
-ALL_ROWS_TYPES: Final = ROWS_TYPES | {each for each in EventType if "ROWS_COMPRESSED" in each.name}
+ALL_ROW_EVENT_TYPES: Final = ROW_EVENT_TYPES | {
+    each for each in EventType if "ROWS_COMPRESSED" in each.name
+}
 """All event types that carry changed rows, including MariaDB's compressed ones."""
 
 HEARTBEAT_TYPES: Final = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2))
@@ -88,7 +90,7 @@ MARIADB_EVENT_TYPES_MIN: Final = EventType.GTID_LIST
 """A FORMAT_DESCRIPTION with at least this many event types was written by MariaDB."""
 
 
-def name_of(type_number: int) -> str:
+def event_type_name(type_number: int) -> str:
     """Return the name of an event type, or its number if the type is unknown."""
     try:
         return EventType(type_number).name

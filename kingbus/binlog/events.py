@@ -13,29 +13,29 @@ from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES, ChecksumAlgorithm
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import EventType, name_of
-from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, is_tag
+from kingbus.binlog.event_types import EventType, event_type_name
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, is_valid_gtid_tag
 from kingbus.binlog.header import HEADER_BYTES, BytesLike
 
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _FILE_NAME_BYTES_MAX: Final = 512  # This is FN_REFLEN, the server's own limit for a path.
-_NUMBER: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
+_VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
 # The body of a FORMAT_DESCRIPTION event has the binlog version (u16), the server version (50
 # bytes), the creation time (u32), the header length (u8), and a table of event types.
-_SERVER_VERSION: Final = slice(HEADER_BYTES + 2, HEADER_BYTES + 52)
+_SERVER_VERSION_SLICE: Final = slice(HEADER_BYTES + 2, HEADER_BYTES + 52)
 FORMAT_DESCRIPTION_CREATED: Final = HEADER_BYTES + 52
-_TABLE: Final = HEADER_BYTES + 57
-_FIRST_WITH_CHECKSUMS: Final = (5, 6, 1)
+_EVENT_TYPE_TABLE_OFFSET: Final = HEADER_BYTES + 57
+_FIRST_VERSION_WITH_CHECKSUMS: Final = (5, 6, 1)
 
 # The body of a GTID event has flags (u8), the uuid (16 bytes) and the number (u64). MySQL 5.7 adds
 # the byte 02 and two logical clocks (u64). One or two timestamps of 7 bytes follow, and from 8.0.2
 # on the transaction length.
-GTID_UUID: Final = HEADER_BYTES + 1
-GTID_NUMBER: Final = HEADER_BYTES + 17
+GTID_UUID_OFFSET: Final = HEADER_BYTES + 1
+GTID_NUMBER_OFFSET: Final = HEADER_BYTES + 17
 GTID_BYTES_MIN: Final = HEADER_BYTES + 25
-GTID_TIMESTAMP: Final = HEADER_BYTES + 42
+GTID_TIMESTAMP_OFFSET: Final = HEADER_BYTES + 42
 GTID_TIMESTAMP_BYTES: Final = 7
 
 # The body of TABLE_MAP and row events begins with the table id, followed by flags (u16).
@@ -43,10 +43,10 @@ TABLE_ID_BYTES: Final = 6
 
 # The body of a QUERY event begins with the thread id (u32), the execution time (u32), the length of
 # the schema (u8), the error code (u16), and the length of the status variables (u16).
-QUERY_SCHEMA_LENGTH: Final = HEADER_BYTES + 8
-QUERY_STATUS_LENGTH: Final = HEADER_BYTES + 11
+QUERY_SCHEMA_LENGTH_OFFSET: Final = HEADER_BYTES + 8
+QUERY_STATUS_LENGTH_OFFSET: Final = HEADER_BYTES + 11
 QUERY_POST_HEADER: Final = HEADER_BYTES + 13
-LOAD_BYTES: Final = 13
+LOAD_QUERY_EXTRA_BYTES: Final = 13
 """The extra bytes of an EXECUTE_LOAD_QUERY event at `QUERY_POST_HEADER`.
 
 They include the file's id, and where its name is in the statement.
@@ -74,18 +74,18 @@ class FormatDescription:
         From MySQL 5.6.1 on, the event ends with the algorithm byte and a CRC, even if checksums are
         off.
         """
-        if len(event) < _TABLE:
+        if len(event) < _EVENT_TYPE_TABLE_OFFSET:
             raise MalformedEventError(f"a FORMAT_DESCRIPTION of {len(event)} bytes is too short")
-        if event[HEADER_BYTES] != 4 or event[_TABLE - 1] != HEADER_BYTES:
+        if event[HEADER_BYTES] != 4 or event[_EVENT_TYPE_TABLE_OFFSET - 1] != HEADER_BYTES:
             raise MalformedEventError("a FORMAT_DESCRIPTION whose binlog version is not 4")
-        text = bytes(event[_SERVER_VERSION]).split(b"\0", 1)[0].decode("utf-8", "replace")
-        number = _NUMBER.match(text)
+        text = bytes(event[_SERVER_VERSION_SLICE]).split(b"\0", 1)[0].decode("utf-8", "replace")
+        number = _VERSION_NUMBER_PATTERN.match(text)
         if number is None:
             raise MalformedEventError(f"invalid server version {text!r} in a FORMAT_DESCRIPTION")
         algorithm, table_end = ChecksumAlgorithm.NONE, len(event)
-        if tuple(int(part) for part in number.groups()) >= _FIRST_WITH_CHECKSUMS:
+        if tuple(int(part) for part in number.groups()) >= _FIRST_VERSION_WITH_CHECKSUMS:
             table_end -= 1 + CRC_BYTES
-            if table_end < _TABLE:
+            if table_end < _EVENT_TYPE_TABLE_OFFSET:
                 raise MalformedEventError("a FORMAT_DESCRIPTION without its checksum")
             try:
                 algorithm = ChecksumAlgorithm(event[table_end])
@@ -96,12 +96,12 @@ class FormatDescription:
         return cls(
             server_version=text,
             created=_U32.unpack_from(event, FORMAT_DESCRIPTION_CREATED)[0],
-            event_types=table_end - _TABLE,
+            event_types=table_end - _EVENT_TYPE_TABLE_OFFSET,
             checksum=algorithm,
         )
 
 
-def _file_name(name: bytes) -> str:
+def _decode_file_name(name: bytes) -> str:
     try:
         text = name.decode("utf-8")
     except UnicodeDecodeError:
@@ -125,7 +125,9 @@ class Rotate:
         if end <= HEADER_BYTES + 8:
             raise MalformedEventError("a ROTATE event without a file name")
         name = bytes(event[HEADER_BYTES + 8 : end])
-        return cls(position=_U64.unpack_from(event, HEADER_BYTES)[0], file_name=_file_name(name))
+        return cls(
+            position=_U64.unpack_from(event, HEADER_BYTES)[0], file_name=_decode_file_name(name)
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,25 +151,25 @@ class Gtid:
         """Decode a plain, anonymous or tagged GTID event. Raises MalformedEventError."""
         type_, end = event[4], len(event) - crc_bytes
         if type_ == EventType.GTID_TAGGED:
-            return _decode_tagged(event, end)
+            return _decode_tagged_gtid(event, end)
         if end < GTID_BYTES_MIN:
             raise MalformedEventError(
-                f"a {name_of(type_)} event of {len(event)} bytes is too short"
+                f"a {event_type_name(type_)} event of {len(event)} bytes is too short"
             )
-        length = _transaction_length(event, end)
+        length = _read_transaction_length(event, end)
         if type_ == EventType.ANONYMOUS_GTID:
             return cls(uuid=b"", tag="", number=0, transaction_length=length)
         return cls(
-            uuid=bytes(event[GTID_UUID : GTID_UUID + 16]),
+            uuid=bytes(event[GTID_UUID_OFFSET : GTID_UUID_OFFSET + 16]),
             tag="",
-            number=_U64.unpack_from(event, GTID_NUMBER)[0],
+            number=_U64.unpack_from(event, GTID_NUMBER_OFFSET)[0],
             transaction_length=length,
-            committed=_commit_time(event, end),
+            committed=_read_commit_time(event, end),
         )
 
 
-def _commit_time(event: BytesLike, end: int) -> int:
-    at = GTID_TIMESTAMP
+def _read_commit_time(event: BytesLike, end: int) -> int:
+    at = GTID_TIMESTAMP_OFFSET
     if at + GTID_TIMESTAMP_BYTES > end:
         return 0
     # The highest bit says that the original commit timestamp follows.
@@ -176,8 +178,8 @@ def _commit_time(event: BytesLike, end: int) -> int:
     return int.from_bytes(event[at : min(at + GTID_TIMESTAMP_BYTES, end)], "little")
 
 
-def _transaction_length(event: BytesLike, end: int) -> int:
-    at = GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES
+def _read_transaction_length(event: BytesLike, end: int) -> int:
+    at = GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES
     if at >= end:
         return 0
     # The highest bit says that the original commit timestamp follows the immediate timestamp.
@@ -231,7 +233,7 @@ class _VariableLengthReader:
         return bytes(self.data[self.at - length : self.at]).decode("ascii", "replace")
 
 
-def _decode_tagged(event: BytesLike, end: int) -> Gtid:
+def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
     """Decode a tagged GTID event.
 
     Fields are in the order of their ids. Those after the last known one are ignored.
@@ -266,7 +268,7 @@ def _decode_tagged(event: BytesLike, end: int) -> Gtid:
             break
     if len(uuid) != 16 or number <= 0:
         raise MalformedEventError("a tagged GTID event without a GTID")
-    if tag and not is_tag(tag):
+    if tag and not is_valid_gtid_tag(tag):
         raise MalformedEventError(f"a tagged GTID event has the invalid tag {tag!r}")
     return Gtid(
         uuid=uuid,
@@ -307,8 +309,10 @@ def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> 
         raise MalformedEventError(f"a QUERY event of {len(event)} bytes is too short")
     start = (
         QUERY_POST_HEADER
-        + int.from_bytes(event[QUERY_STATUS_LENGTH : QUERY_STATUS_LENGTH + 2], "little")
-        + event[QUERY_SCHEMA_LENGTH]
+        + int.from_bytes(
+            event[QUERY_STATUS_LENGTH_OFFSET : QUERY_STATUS_LENGTH_OFFSET + 2], "little"
+        )
+        + event[QUERY_SCHEMA_LENGTH_OFFSET]
         + 1
     )
     if start > end:
@@ -316,19 +320,19 @@ def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> 
     return bytes(event[start:end])
 
 
-_CHARSETS = 4
-_DDL_XID = 17
-_COUNTED_NAMES = 12
-_NAMES_OMITTED = 254
+_STATUS_VAR_CHARSETS = 4
+_STATUS_VAR_DDL_XID = 17
+_STATUS_VAR_UPDATED_DB_NAMES = 12
+_DB_NAMES_OMITTED_COUNT = 254
 _GTID_FLAGS, _COLLATIONS = 130, 131
-_ENDS_ALTER = 4 | 8
+_ALTER_END_FLAGS = 4 | 8
 """MariaDB's flags for the end of a two-phase ALTER. The sequence number of its start follows."""
-_STATUS_BYTES = {
+_STATUS_VAR_SIZES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
     128: 3, 129: 8,
 }  # fmt: skip
 """The length of each status variable of a QUERY event, by its number."""
-_STATUS_STRINGS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
+_STATUS_VAR_STRING_LAYOUTS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
 """The status variables that contain strings, by number: how many strings, each with a length byte,
 and how many other bytes.
 """
@@ -350,10 +354,10 @@ class QueryHead:
         """Decode a QUERY event up to its statement. Raises MalformedEventError."""
         statement = len(query_text(event, crc_bytes=crc_bytes))
         end = len(event) - crc_bytes - statement - 1
-        begin = end - event[QUERY_SCHEMA_LENGTH]
+        begin = end - event[QUERY_SCHEMA_LENGTH_OFFSET]
         variables = bytes(event[QUERY_POST_HEADER:begin])
         places = status_variable_offsets(variables)
-        xid, charsets = places.get(_DDL_XID), places.get(_CHARSETS)
+        xid, charsets = places.get(_STATUS_VAR_DDL_XID), places.get(_STATUS_VAR_CHARSETS)
         return cls(
             schema=bytes(event[begin:end]),
             ddl_xid=None if xid is None else int.from_bytes(variables[xid : xid + 8], "little"),
@@ -374,21 +378,21 @@ def status_variable_offsets(variables: bytes) -> dict[int, int]:
     while at < len(variables):
         number, start = variables[at], at + 1
         at = start
-        if number in _STATUS_BYTES:
-            at += _STATUS_BYTES[number]
-        elif number in _STATUS_STRINGS:
-            strings, more = _STATUS_STRINGS[number]
+        if number in _STATUS_VAR_SIZES:
+            at += _STATUS_VAR_SIZES[number]
+        elif number in _STATUS_VAR_STRING_LAYOUTS:
+            strings, more = _STATUS_VAR_STRING_LAYOUTS[number]
             for _ in range(strings):
                 at += 1 + (variables[at] if at < len(variables) else 0)
             at += more
         elif number == _GTID_FLAGS:
-            at += 9 if int.from_bytes(variables[at : at + 1]) & _ENDS_ALTER else 1
+            at += 9 if int.from_bytes(variables[at : at + 1]) & _ALTER_END_FLAGS else 1
         elif number == _COLLATIONS:
             at += 1 + 4 * int.from_bytes(variables[at : at + 1])
-        elif number == _COUNTED_NAMES:
+        elif number == _STATUS_VAR_UPDATED_DB_NAMES:
             count = variables[at] if at < len(variables) else 0
             at += 1
-            for _ in range(0 if count == _NAMES_OMITTED else count):
+            for _ in range(0 if count == _DB_NAMES_OMITTED_COUNT else count):
                 at = variables.find(b"\0", at) + 1
                 if at == 0:
                     return places
@@ -422,7 +426,7 @@ class Heartbeat:
                 # NUL.
                 position, is_whole = int.from_bytes(name[:8], "little"), True
                 name = name[8:]
-            return cls(file_name=_file_name(name), position=position, is_whole=is_whole)
+            return cls(file_name=_decode_file_name(name), position=position, is_whole=is_whole)
         return _decode_heartbeat_v2(event, end)
 
 
@@ -435,7 +439,7 @@ def _decode_heartbeat_v2(event: BytesLike, end: int) -> Heartbeat:
         if len(field) != length or at > end:
             break
         if kind == 1:
-            name = _file_name(field)
+            name = _decode_file_name(field)
         elif kind == 2 and field:
             width = {0xFC: 2, 0xFD: 3, 0xFE: 8}.get(field[0], 0)
             position = int.from_bytes(field[1 : 1 + width], "little") if width else field[0]

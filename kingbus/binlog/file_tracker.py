@@ -7,8 +7,8 @@ import numpy as np
 
 from kingbus.binlog.batch_cutter import BatchCutter
 from kingbus.binlog.errors import (
-    BeginsInsideError,
     DifferentFileError,
+    DumpStartsMidFileError,
     GapError,
     HalfTransactionError,
     MalformedStreamError,
@@ -22,9 +22,9 @@ from kingbus.binlog.events import (
     decode_previous_gtids,
     previous_gtids_body,
 )
-from kingbus.binlog.header import FIRST_POSITION, EventHeader
+from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
-from kingbus.binlog.packet_layout import U32
+from kingbus.binlog.packet_layout import POSITION_MASK_32
 from kingbus.binlog.stream_state import StreamState
 from kingbus.pb.command_pb2 import FileStart
 
@@ -61,11 +61,11 @@ class FileTracker:
             state.held_end = resume.position
             self._created_expected = resume.file_created
         else:
-            state.held_end = FIRST_POSITION
+            state.held_end = FIRST_EVENT_POSITION
             self._created_expected = resume.held_files.get(rotate.file_name)
-            if rotate.position != FIRST_POSITION and is_first:
-                raise BeginsInsideError(rotate.file_name, rotate.position)
-            if rotate.position != FIRST_POSITION:
+            if rotate.position != FIRST_EVENT_POSITION and is_first:
+                raise DumpStartsMidFileError(rotate.file_name, rotate.position)
+            if rotate.position != FIRST_EVENT_POSITION:
                 raise MalformedStreamError(
                     f"the source continues with {rotate.file_name} at position {rotate.position}"
                 )
@@ -94,7 +94,7 @@ class FileTracker:
             )
         if self._batches.builder.packets:
             state.expects_previous_gtids = False
-            self._batches.emit_all()
+            self._batches.emit_all_packets()
 
     def format_description(
         self, at: int, stop: int, header: EventHeader, event: memoryview
@@ -121,13 +121,13 @@ class FileTracker:
                 f"the source's {state.file} was started at {header.timestamp}, "
                 f"{held if self._created_expected else 'and the relay has purged one of that name'}"
             )
-        if self._rotated_to != FIRST_POSITION:
-            state.held.check_skip(self._rotated_to)
+        if self._rotated_to != FIRST_EVENT_POSITION:
+            state.held.check_skip_target(self._rotated_to)
             # Discard the event, because it is only a copy that the source sends before the
             # requested position.
             self._batches.drop(stop)
             return
-        if header.log_pos != FIRST_POSITION + header.size:
+        if header.log_pos != FIRST_EVENT_POSITION + header.size:
             raise MalformedStreamError(
                 f"the FORMAT_DESCRIPTION of {state.file} gives its end as {header.log_pos}"
             )
@@ -148,7 +148,7 @@ class FileTracker:
         state.expects_previous_gtids = True
         state.cursor += header.size
         self._batches.builder.add_packets(np.array([at - state.buffer.base]), stop - at)
-        self._batches.builder.add_times(header.timestamp, header.timestamp)
+        self._batches.builder.add_event_times(header.timestamp, header.timestamp)
         self._batches.builder.events += 1
         self._batches.mark_visible()
 
@@ -161,7 +161,7 @@ class FileTracker:
         state.check_crc(event, EventType.PREVIOUS_GTIDS)
         body = previous_gtids_body(event, crc_bytes=state.reader.crc_bytes)
         if state.cursor < state.held_end:
-            state.held.check_head(body)
+            state.held.check_previous_gtids(body)
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
@@ -185,7 +185,7 @@ class FileTracker:
         state.check_crc(event, EventType.GTID_LIST)
         previous = decode_gtid_list(event, crc_bytes=state.reader.crc_bytes)
         if state.cursor < state.held_end:
-            state.held.check_head(previous.encode())
+            state.held.check_previous_gtids(previous.encode())
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
@@ -209,15 +209,15 @@ class FileTracker:
             )
         position = heartbeat.position
         if not heartbeat.is_whole:
-            position = state.cursor + ((position - state.cursor) & U32)
+            position = state.cursor + ((position - state.cursor) & POSITION_MASK_32)
         self.quiet_heartbeats += position == state.cursor
         if not state.resume.gtid_mode:
             # Stop expecting PREVIOUS_GTIDS, because MySQL 5.6 writes that event only if it uses
             # GTIDs.
             state.expects_previous_gtids = False
-        self.continue_at(position, "heartbeat")
+        self.skip_to_position(position, "heartbeat")
 
-    def continue_at(self, position: int, what: str) -> None:
+    def skip_to_position(self, position: int, what: str) -> None:
         """Move the stream to `position`, which leaves a gap if it is not the current position."""
         state = self._state
         if state.resume.by_position and state.is_held_file and state.cursor < state.held_end:
@@ -236,8 +236,8 @@ class FileTracker:
                 f"the source skips to {position} in a dump by position, {state.place()}"
             )
         if state.is_held_file and state.cursor <= state.held_end:
-            state.held.check_skip(position)
+            state.held.check_skip_target(position)
         if self._batches.builder.packets:
             state.expects_previous_gtids = False
-            self._batches.emit_all()
+            self._batches.emit_all_packets()
         state.cursor = position

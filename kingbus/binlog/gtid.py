@@ -20,7 +20,14 @@ from uuid import UUID
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.mariadb_gtid import Position, SkipWindow, is_key, key_of, parse_gtid, split_key
+from kingbus.binlog.mariadb_gtid import (
+    MariadbSkipWindow,
+    Position,
+    is_mariadb_key,
+    make_domain_server_key,
+    parse_gtid,
+    split_domain_server_key,
+)
 from kingbus.errors import KingbusError
 
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
@@ -28,20 +35,24 @@ GTID_NUMBER_MAX: Final = (1 << 63) - 2
 
 TAG_LENGTH_MAX: Final = 32
 
-_TAG = re.compile(r"[a-z_][a-z0-9_]{0,31}")
-_UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|[0-9a-f]{32}")
-_NUMBERS = re.compile(r"(\d{1,19})(?:\s*-\s*(\d{1,19}))?")
-_BULK_TEXT: Final = 2000
+_TAG_PATTERN = re.compile(r"[a-z_][a-z0-9_]{0,31}")
+_UUID_PATTERN = re.compile(
+    r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|[0-9a-f]{32}"
+)
+_INTERVAL_PATTERN = re.compile(r"(\d{1,19})(?:\s*-\s*(\d{1,19}))?")
+_NUMPY_PARSE_CHARS_MIN: Final = 2000
 """If the text for one uuid in a GTID set has at least this many characters, it is parsed with
 numpy.
 """
 _COLON, _DASH, _NOUGHT = map(np.uint8, b":-0")
-_MARIADB = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,19}\.\.\d{1,19}(?::\d{1,19}\.\.\d{1,19})*)")
-_MARIADB_BEGINS = re.compile(r"\d{1,10}-\d{1,10}-\d")
+_MARIADB_RANGES_PATTERN = re.compile(
+    r"(\d{1,10})-(\d{1,10})-(\d{1,19}\.\.\d{1,19}(?::\d{1,19}\.\.\d{1,19})*)"
+)
+_MARIADB_PREFIX_PATTERN = re.compile(r"\d{1,10}-\d{1,10}-\d")
 _U64 = Struct("<Q")
-_PAIR = Struct("<QQ")
-_SINGLE = Struct("<QQQ")
-_TAGGED_FORM = 1
+_INTERVAL_STRUCT = Struct("<QQ")
+_ONE_INTERVAL_SET_STRUCT = Struct("<QQQ")
+_TAGGED_FORMAT_CODE = 1
 
 
 class MalformedGtidSetError(KingbusError):
@@ -51,7 +62,7 @@ class MalformedGtidSetError(KingbusError):
 _BULK: Final = 64
 """Operations with at least this many intervals use numpy, whose calls have a fixed cost."""
 
-_Numbers = npt.NDArray[np.uint64]
+_Uint64Array = npt.NDArray[np.uint64]
 
 
 class _Intervals:
@@ -77,7 +88,7 @@ class _Intervals:
         return cls(array("Q", (start,)), array("Q", (end,)))
 
     @classmethod
-    def from_numpy(cls, starts: _Numbers, ends: _Numbers) -> "_Intervals":
+    def from_numpy(cls, starts: _Uint64Array, ends: _Uint64Array) -> "_Intervals":
         """Create a set from arrays of intervals that are already in order."""
         return cls(array("Q", starts.tobytes()), array("Q", ends.tobytes()))
 
@@ -104,7 +115,7 @@ class _Intervals:
     def copy(self) -> "_Intervals":
         return _Intervals(self.starts[:], self.ends[:])
 
-    def _in_numpy(self) -> tuple[_Numbers, _Numbers]:
+    def _as_numpy_views(self) -> tuple[_Uint64Array, _Uint64Array]:
         """Return numpy views of both arrays. Release them before adding, since they prevent
         resizing.
         """
@@ -124,7 +135,7 @@ class _Intervals:
             return
         if start == ends[-1]:
             ends[-1] = end
-            self._forget_text(len(ends) - 1)
+            self._invalidate_text_cache(len(ends) - 1)
             return
         # Find the first interval that touches or follows the new interval.
         low = bisect_left(ends, start)
@@ -133,7 +144,7 @@ class _Intervals:
         if low < high:
             start = min(start, starts[low])
             end = max(end, ends[high - 1])
-        self._forget_text(low)
+        self._invalidate_text_cache(low)
         if high - low == 1:
             starts[low], ends[low] = start, end
         else:
@@ -155,8 +166,8 @@ class _Intervals:
             return self.has(other.starts[0], other.ends[0])
         if count < _BULK or count * 16 < len(self.starts):
             return all(map(self.has, other.starts, other.ends))
-        starts, ends = self._in_numpy()
-        first, last = other._in_numpy()
+        starts, ends = self._as_numpy_views()
+        first, last = other._as_numpy_views()
         at = np.searchsorted(starts, first, side="right")
         return bool(at.all() and (ends[at - 1] >= last).all())
 
@@ -168,8 +179,8 @@ class _Intervals:
     @classmethod
     def joined(cls, parts: "Sequence[_Intervals]") -> "_Intervals":
         """Return the union of several sets, none of which may be empty."""
-        starts = np.concatenate([part._in_numpy()[0] for part in parts])
-        ends = np.concatenate([part._in_numpy()[1] for part in parts])
+        starts = np.concatenate([part._as_numpy_views()[0] for part in parts])
+        ends = np.concatenate([part._as_numpy_views()[1] for part in parts])
         # A stable sort is fast here, because it merges the already sorted inputs.
         order = np.argsort(starts, kind="stable")
         starts, reach = starts[order], np.maximum.accumulate(ends[order])
@@ -185,20 +196,20 @@ class _Intervals:
         if other.contains(self):
             return _Intervals(array("Q"), array("Q"))
         # The difference is the intersection with the gaps between the other set's intervals.
-        starts, ends = other._in_numpy()
-        holes = np.append(_ZERO, ends), np.append(starts, _NUMBERS_END)
-        return self._within(*holes)
+        starts, ends = other._as_numpy_views()
+        holes = np.append(_ZERO, ends), np.append(starts, _GTID_NUMBER_LIMIT)
+        return self._intersect_arrays(*holes)
 
     def intersect(self, other: "_Intervals") -> "_Intervals":
-        return self._within(*other._in_numpy())
+        return self._intersect_arrays(*other._as_numpy_views())
 
-    def _within(self, starts: _Numbers, ends: _Numbers) -> "_Intervals":
+    def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> "_Intervals":
         """Return the intersection with intervals that are in order and do not touch.
 
         Each piece starts where one side starts inside an interval of the other, or where both
         start, and ends in the same way. As no two pieces touch, the starts and ends form pairs.
         """
-        mine, my_ends = self._in_numpy()
+        mine, my_ends = self._as_numpy_views()
         begins = _merge_sorted(
             mine[_are_in_intervals(mine, starts, ends)],
             starts[_are_in_intervals(starts, mine, my_ends)],
@@ -216,8 +227,8 @@ class _Intervals:
             return many.meets(few.starts[0], few.ends[0])
         if count < _BULK or count * 16 < len(many.starts):
             return any(map(many.meets, few.starts, few.ends))
-        starts, ends = many._in_numpy()
-        first, last = few._in_numpy()
+        starts, ends = many._as_numpy_views()
+        first, last = few._as_numpy_views()
         at = np.searchsorted(ends, first, side="right")
         is_there = at < len(starts)
         return bool((starts[at[is_there]] < last[is_there]).any())
@@ -225,36 +236,38 @@ class _Intervals:
     def encode(self) -> bytes:
         # Take a shortcut for a single interval, which is what most uuids have.
         if len(self.starts) == 1:
-            return _SINGLE.pack(1, self.starts[0], self.ends[0])
+            return _ONE_INTERVAL_SET_STRUCT.pack(1, self.starts[0], self.ends[0])
         flat = np.empty((len(self.starts), 2), dtype="<u8")
-        flat[:, 0], flat[:, 1] = self._in_numpy()
+        flat[:, 0], flat[:, 1] = self._as_numpy_views()
         return _U64.pack(len(self.starts)) + flat.tobytes()
 
     def text(self) -> str:
         """Format the intervals like `1-5:7`. The text of the unchanged intervals is cached."""
         last = len(self.starts) - 1
         if last - self._texts >= _BULK:
-            self._text += _intervals_text(*(each[self._texts : last] for each in self._in_numpy()))
+            self._text += _format_many_intervals(
+                *(each[self._texts : last] for each in self._as_numpy_views())
+            )
             self._texts = last
         elif self._texts < last:
             more = map(
-                _interval_text, self.starts[self._texts : last], self.ends[self._texts : last]
+                _format_interval, self.starts[self._texts : last], self.ends[self._texts : last]
             )
             self._text += "".join(f"{each}:" for each in more)
             self._texts = last
-        return self._text + _interval_text(self.starts[last], self.ends[last])
+        return self._text + _format_interval(self.starts[last], self.ends[last])
 
-    def _forget_text(self, first: int) -> None:
+    def _invalidate_text_cache(self, first: int) -> None:
         """Drop the cached text, as the interval at `first` and later ones may change."""
         if first < self._texts:
             self._text, self._texts = "", 0
 
 
-def _interval_text(start: int, end: int) -> str:
+def _format_interval(start: int, end: int) -> str:
     return str(start) if end == start + 1 else f"{start}-{end - 1}"
 
 
-def _intervals_text(starts: _Numbers, ends: _Numbers) -> str:
+def _format_many_intervals(starts: _Uint64Array, ends: _Uint64Array) -> str:
     """Format many intervals at once, with a colon after each.
 
     Formatting a list of numbers takes half the time of formatting each one. The last number of an
@@ -271,18 +284,20 @@ def _intervals_text(starts: _Numbers, ends: _Numbers) -> str:
 
 _ZERO: Final = np.uint64(0)
 _ONE: Final = np.uint64(1)
-_NUMBERS_END: Final = np.uint64(1 << 63)
+_GTID_NUMBER_LIMIT: Final = np.uint64(1 << 63)
 
 
-def _merge_sorted(one: _Numbers, two: _Numbers) -> _Numbers:
+def _merge_sorted(one: _Uint64Array, two: _Uint64Array) -> _Uint64Array:
     """Merge two sorted arrays without duplicates."""
     both = np.concatenate((one, two))
     both.sort(kind="stable")  # A stable sort is fast here, because it merges the two sorted inputs.
-    single: _Numbers = both[np.append(True, both[1:] != both[:-1])[: len(both)]]
+    single: _Uint64Array = both[np.append(True, both[1:] != both[:-1])[: len(both)]]
     return single
 
 
-def _are_in_intervals(numbers: _Numbers, starts: _Numbers, ends: _Numbers) -> npt.NDArray[np.bool_]:
+def _are_in_intervals(
+    numbers: _Uint64Array, starts: _Uint64Array, ends: _Uint64Array
+) -> npt.NDArray[np.bool_]:
     """Return for each number whether it is in any of the intervals."""
     at = np.searchsorted(starts, numbers, side="right")
     found: npt.NDArray[np.bool_] = at > 0
@@ -313,19 +328,19 @@ class GtidSet:
         return result
 
     def _parse_group(self, group: str) -> None:
-        if _MARIADB_BEGINS.match(group) and _UUID.match(group) is None:
+        if _MARIADB_PREFIX_PATTERN.match(group) and _UUID_PATTERN.match(group) is None:
             self._parse_mariadb(group)
             return
-        if len(group) >= _BULK_TEXT and self._parse_bulk(group):
+        if len(group) >= _NUMPY_PARSE_CHARS_MIN and self._parse_bulk(group):
             return
         uuid_text, *fields = (field.strip() for field in group.split(":"))
-        if _UUID.fullmatch(uuid_text) is None:
+        if _UUID_PATTERN.fullmatch(uuid_text) is None:
             raise MalformedGtidSetError(f"{uuid_text[:60]!r} in a GTID set is not a server uuid")
         if not fields:
             raise MalformedGtidSetError(f"no transaction numbers after {uuid_text!r} in a GTID set")
         uuid, tag, tag_is_open = UUID(uuid_text).bytes, "", False
         for field in fields:
-            numbers = _NUMBERS.fullmatch(field)
+            numbers = _INTERVAL_PATTERN.fullmatch(field)
             if numbers is not None:
                 first = int(numbers[1])
                 last = first if numbers[2] is None else int(numbers[2])
@@ -333,7 +348,7 @@ class GtidSet:
                     raise MalformedGtidSetError(f"{field!r} in a GTID set is not an interval")
                 self.add(uuid, tag, first, last)
                 tag_is_open = False
-            elif _TAG.fullmatch(field) and not tag_is_open:
+            elif _TAG_PATTERN.fullmatch(field) and not tag_is_open:
                 tag, tag_is_open = field, True
             else:
                 raise MalformedGtidSetError(
@@ -349,7 +364,7 @@ class GtidSet:
         field by field, where errors are reported.
         """
         uuid_text, _, text = group.partition(":")
-        if _UUID.fullmatch(uuid_text) is None or not text.isascii():
+        if _UUID_PATTERN.fullmatch(uuid_text) is None or not text.isascii():
             return False
         letters = np.frombuffer(text.encode("ascii"), np.uint8)
         signs = np.flatnonzero((letters == _COLON) | (letters == _DASH))
@@ -377,10 +392,10 @@ class GtidSet:
         return True
 
     def _parse_mariadb(self, group: str) -> None:
-        gtid, parts = parse_gtid(group), _MARIADB.fullmatch(group)
+        gtid, parts = parse_gtid(group), _MARIADB_RANGES_PATTERN.fullmatch(group)
         if gtid is not None:
             domain, server, sequence = gtid
-            self.add(key_of(domain, server), "", 1, sequence)
+            self.add(make_domain_server_key(domain, server), "", 1, sequence)
             return
         if parts is None:
             raise MalformedGtidSetError(f"{group[:60]!r} in a GTID set is not a MariaDB GTID")
@@ -390,14 +405,14 @@ class GtidSet:
             in_order = 0 < first <= last <= GTID_NUMBER_MAX
             if not in_order or max(domain, server) > 0xFFFF_FFFF:
                 raise MalformedGtidSetError(f"{group[:60]!r} in a GTID set is not an interval")
-            self.add(key_of(domain, server), "", first, last)
+            self.add(make_domain_server_key(domain, server), "", first, last)
 
     def __str__(self) -> str:
         parts: list[str] = []
         last_uuid = b""
         for uuid, tag in sorted(self._groups):
-            if is_key(uuid):
-                parts += [",", _mariadb_text(uuid, self._groups[uuid, tag])]
+            if is_mariadb_key(uuid):
+                parts += [",", _format_mariadb_gtids(uuid, self._groups[uuid, tag])]
                 continue
             numbers = self._groups[uuid, tag].text()
             if uuid != last_uuid:
@@ -429,8 +444,8 @@ class GtidSet:
         if len(view) < 8:
             raise MalformedGtidSetError(f"an encoded GTID set of {len(view)} bytes is too short")
         (head,) = _U64.unpack_from(view, 0)
-        tagged = head >> 56 == _TAGGED_FORM
-        if tagged and head & 0xFF != _TAGGED_FORM:
+        tagged = head >> 56 == _TAGGED_FORMAT_CODE
+        if tagged and head & 0xFF != _TAGGED_FORMAT_CODE:
             raise MalformedGtidSetError("an encoded GTID set has an unknown format")
         groups = (head >> 8) & 0xFFFF_FFFF_FFFF if tagged else head
         found: dict[tuple[bytes, str], list[_Intervals]] = {}
@@ -460,7 +475,7 @@ class GtidSet:
         tagged = any(tag for _, tag in self._groups)
         head = len(self._groups)
         if tagged:
-            head = _TAGGED_FORM << 56 | head << 8 | _TAGGED_FORM
+            head = _TAGGED_FORMAT_CODE << 56 | head << 8 | _TAGGED_FORMAT_CODE
         parts = [_U64.pack(head)]
         for uuid, tag in sorted(self._groups):
             parts.append(uuid)
@@ -485,7 +500,7 @@ class GtidSet:
         else:
             intervals.add(first, last + 1)
 
-    def add_next(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
+    def add_if_consecutive(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
         """Add the numbers only if `first` directly follows the highest number of this uuid and tag.
 
         Return whether they were added.
@@ -617,15 +632,15 @@ ReplicaGtids: TypeAlias = GtidSet | Position
 domain.
 """
 
-SkippedGtids: TypeAlias = ReplicaGtids | SkipWindow
+SkippedGtids: TypeAlias = ReplicaGtids | MariadbSkipWindow
 """The transactions that a dump skips: those that the replica has, and those after the end that it
 asked for.
 """
 
 
-def is_tag(text: str) -> bool:
+def is_valid_gtid_tag(text: str) -> bool:
     """Return whether `text` is a valid GTID tag."""
-    return _TAG.fullmatch(text) is not None
+    return _TAG_PATTERN.fullmatch(text) is not None
 
 
 def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int]:
@@ -640,7 +655,7 @@ def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int
         return None, at
     # Decode a single interval, the usual case, without numpy, which would take twice as long.
     if count == 1:
-        start, end = _PAIR.unpack_from(view, at)
+        start, end = _INTERVAL_STRUCT.unpack_from(view, at)
         in_order = 0 < start < end <= GTID_NUMBER_MAX + 1
         intervals = _Intervals.of(start, end) if in_order else None
     else:
@@ -656,13 +671,13 @@ def _decode_tag(view: memoryview, at: int) -> tuple[str, int]:
     if view[at] & 1 or length > TAG_LENGTH_MAX or at + 1 + length > len(view):
         raise MalformedGtidSetError("an encoded GTID set has a tag of invalid length")
     tag = bytes(view[at + 1 : at + 1 + length]).decode("ascii", "replace")
-    if tag and not is_tag(tag):
+    if tag and not is_valid_gtid_tag(tag):
         raise MalformedGtidSetError(f"an encoded GTID set has the invalid tag {tag!r}")
     return tag, at + 1 + length
 
 
-def _mariadb_text(key: bytes, intervals: _Intervals) -> str:
-    domain, server = split_key(key)
+def _format_mariadb_gtids(key: bytes, intervals: _Intervals) -> str:
+    domain, server = split_domain_server_key(key)
     if len(intervals) == 1 and intervals.starts[0] == 1:
         return f"{domain}-{server}-{intervals.ends[0] - 1}"
     pairs = zip(intervals.starts, intervals.ends, strict=True)
@@ -672,13 +687,13 @@ def _mariadb_text(key: bytes, intervals: _Intervals) -> str:
 
 def format_gtid(uuid: bytes, tag: str, number: int) -> str:
     """Format a GTID as `uuid:number`, `uuid:tag:number`, or MariaDB's `domain-server-number`."""
-    if is_key(uuid):
-        domain, server = split_key(uuid)
+    if is_mariadb_key(uuid):
+        domain, server = split_domain_server_key(uuid)
         return f"{domain}-{server}-{number}"
     return f"{UUID(bytes=uuid)}:{tag}:{number}" if tag else f"{UUID(bytes=uuid)}:{number}"
 
 
-def each_gtid(gtids: GtidSet) -> Iterator[str]:
+def iter_gtid_strings(gtids: GtidSet) -> Iterator[str]:
     """Yield the GTIDs of a small set one by one."""
     for uuid, tag, first, last in gtids.runs():
         for number in range(first, last + 1):

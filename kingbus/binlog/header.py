@@ -9,17 +9,17 @@ from kingbus.binlog.errors import MalformedEventError
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
 HEADER_BYTES: Final = 19
-EVENT_TYPE_AT: Final = 4
-EVENT_SIZE_AT: Final = 9
+EVENT_TYPE_OFFSET: Final = 4
+EVENT_SIZE_OFFSET: Final = 9
 FLAG_IN_USE: Final = 0x0001
 """Set in a file's FORMAT_DESCRIPTION until the file is closed. The CRC is computed without it."""
 FLAG_ARTIFICIAL: Final = 0x0020
 """The header flag of an artificial event, which the source sends although it is in no file."""
 FILE_MAGIC: Final = b"\xfebin"
-FIRST_POSITION: Final = 4
+FIRST_EVENT_POSITION: Final = 4
 """The position of a file's first event, after the magic number."""
 
-_LAYOUT: Final = Struct("<IBIIIH")
+_HEADER_STRUCT: Final = Struct("<IBIIIH")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +42,7 @@ class EventHeader:
         """Decode the header. Raises MalformedEventError if the event is too short."""
         if len(event) < HEADER_BYTES:
             raise MalformedEventError(f"an event of {len(event)} bytes is too short for a header")
-        timestamp, type_, server_id, size, log_pos, flags = _LAYOUT.unpack_from(event)
+        timestamp, type_, server_id, size, log_pos, flags = _HEADER_STRUCT.unpack_from(event)
         return cls(
             timestamp=timestamp,
             type=type_,
@@ -53,7 +53,7 @@ class EventHeader:
         )
 
     def encode(self) -> bytes:
-        return _LAYOUT.pack(
+        return _HEADER_STRUCT.pack(
             self.timestamp, self.type, self.server_id, self.size, self.log_pos, self.flags
         )
 

@@ -19,9 +19,9 @@ from typing import Final
 from kingbus.binlog.batch_cutter import BatchCutter, IngestedBatch
 from kingbus.binlog.errors import MalformedEventError, MalformedStreamError, SourceError
 from kingbus.binlog.file_tracker import FileTracker
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.packet_scanner import PacketScanner
-from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, ReceiveBuffer
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX, ReceiveBuffer
 from kingbus.binlog.resume import ResumePoint
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.binlog.steady_parser import SteadyBatch, SteadyParser
@@ -36,7 +36,7 @@ the fixed costs negligible (a Raft proposal, an fdatasync, some forty numpy call
 to take only about 10 ms.
 """
 
-ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER
+ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER_BYTES
 """The size of the largest Raft log entry that is made from the source's stream. The longest MySQL
 packet must fit into one entry.
 """
@@ -141,7 +141,7 @@ class IngestStream:
             return state.file, state.batched_end, state.cursor
         return None
 
-    def take_skipped(self) -> SourceSkip:
+    def take_skip_entry(self) -> SourceSkip:
         """Return a Raft log entry that records the range of the file that the source has skipped
         (`skipped`). Call this after `take`.
         """
@@ -163,7 +163,7 @@ class IngestStream:
         if self._failure is None:
             self._advance(idle=True)
         if self._failure is None:
-            self._fail(error)
+            self._record_failure(error)
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:
         """Parse the received bytes, and return the batches that are complete.
@@ -206,11 +206,11 @@ class IngestStream:
             while self._scanner.step(idle=idle):
                 pass
             if idle:
-                self._batches.emit_visible()
+                self._batches.emit_complete_transactions()
         except SourceError as error:
-            self._fail(self._explain_first_event_error(error))
+            self._record_failure(self._explain_first_event_error(error))
         except MalformedEventError as error:
-            self._fail(
+            self._record_failure(
                 self._explain_first_event_error(
                     MalformedStreamError(f"{error}, {self._state.place()}")
                 )
@@ -224,7 +224,9 @@ class IngestStream:
         """
         state = self._state
         resume = state.resume
-        is_first = state.is_held_file and state.cursor == resume.dump_position > FIRST_POSITION
+        is_first = (
+            state.is_held_file and state.cursor == resume.dump_position > FIRST_EVENT_POSITION
+        )
         if (
             isinstance(error, MalformedStreamError)
             and resume.by_position
@@ -236,14 +238,14 @@ class IngestStream:
             return state.held.differs(f"the relay's last transaction is not there: {error}")
         return error
 
-    def _fail(self, error: SourceError) -> None:
+    def _record_failure(self, error: SourceError) -> None:
         """Record the error, and make a batch of the transactions that were complete before it.
 
         The next session asks the source for the rest again.
         """
         self._failure = error
         try:
-            self._batches.emit_visible()
+            self._batches.emit_complete_transactions()
         except SourceError as second:
             self._failure = second
         # Discard the remaining bytes, which are no longer needed, to make room for further reads.

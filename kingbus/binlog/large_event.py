@@ -5,7 +5,7 @@ Keeps the number of received bytes and the CRC32 so far.
 
 from dataclasses import dataclass
 
-from kingbus.binlog.boundary import Split
+from kingbus.binlog.boundary import TransactionBoundaries
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.header import EventHeader
 from kingbus.crc import crc32
@@ -20,7 +20,7 @@ class LargeEvent:
 
     header: EventHeader
     start: int
-    split: Split | None = None
+    split: TransactionBoundaries | None = None
     """The event's role in a transaction; None if the event is already stored and is only
     compared.
     """

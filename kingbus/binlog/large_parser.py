@@ -5,12 +5,16 @@ import numpy as np
 from kingbus.binlog.batch_cutter import BatchCutter
 from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, classify_query
 from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, MalformedStreamError
-from kingbus.binlog.event_types import EventType, name_of
+from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.events import query_text
 from kingbus.binlog.header import EventHeader
 from kingbus.binlog.large_event import LargeEvent
-from kingbus.binlog.packet_layout import EVENT_AT, ONE_BY_ONE, U32
-from kingbus.binlog.receive_buffer import PACKET_HEADER
+from kingbus.binlog.packet_layout import (
+    IS_PARSED_INDIVIDUALLY,
+    PACKET_EVENT_OFFSET,
+    POSITION_MASK_32,
+)
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.binlog.stream_state import StreamState
 
 
@@ -24,7 +28,7 @@ class LargeEventParser:
     def begin(self, at: int, stop: int, header: EventHeader) -> None:
         """Handle the first packet of a large event."""
         state = self._state
-        event = state.buffer.view[at + EVENT_AT : stop]
+        event = state.buffer.view[at + PACKET_EVENT_OFFSET : stop]
         if not state.file or state.expects_description:
             raise MalformedStreamError(
                 "the source sent an event before the FORMAT_DESCRIPTION of its file"
@@ -33,10 +37,11 @@ class LargeEventParser:
         if header.type == EventType.QUERY:
             text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
             code = classify_query(text)
-        if ONE_BY_ONE[header.type] or code in {EventClass.GTID, EventClass.FILE}:
+        if IS_PARSED_INDIVIDUALLY[header.type] or code in {EventClass.GTID, EventClass.FILE}:
             # Of these events, only a PREVIOUS_GTIDS with a million intervals can be this large.
             raise EventTooLargeError(
-                f"a {name_of(header.type)} event of {header.size} bytes is too large for the "
+                f"a {event_type_name(header.type)} event of "
+                f"{header.size} bytes is too large for the "
                 f"relay to read, {state.place()}"
             )
         if header.size < len(event):
@@ -46,10 +51,10 @@ class LargeEventParser:
             )
         large = LargeEvent(header=header, start=state.cursor)
         if state.cursor == state.held_end:
-            state.held.check_next(header.type)
+            state.held.check_first_new_event(header.type)
         if state.cursor >= state.held_end:
             self._batches.begin()
-            large.split = state.transactions.begin_large(
+            large.split = state.transactions.begin_large_event(
                 self._batches.builder,
                 code,
                 position=state.cursor,
@@ -58,7 +63,7 @@ class LargeEventParser:
             )
         else:
             types, starts = np.array([header.type], dtype=np.uint8), np.array([state.cursor])
-            state.held.check_events(types, starts, starts + header.size)
+            state.held.check_events_are_stored(types, starts, starts + header.size)
         large.take(event, crc_bytes=state.reader.crc_bytes)
         self._keep(large, at, stop)
         state.large = large
@@ -68,8 +73,10 @@ class LargeEventParser:
         state = self._state
         if large.split is not None and not self._batches.builder.packets:
             self._batches.begin()
-        large.take(state.buffer.view[at + PACKET_HEADER : stop], crc_bytes=state.reader.crc_bytes)
-        is_last = stop - at - PACKET_HEADER < state.packet_length_max
+        large.take(
+            state.buffer.view[at + PACKET_HEADER_BYTES : stop], crc_bytes=state.reader.crc_bytes
+        )
+        is_last = stop - at - PACKET_HEADER_BYTES < state.packet_length_max
         if large.received > large.header.size or (is_last and large.received != large.header.size):
             raise MalformedStreamError(
                 f"an event of {large.received} bytes has the size {large.header.size} in its "
@@ -92,14 +99,14 @@ class LargeEventParser:
         state = self._state
         header, end = large.header, large.start + large.header.size
         is_left_out = header.log_pos == 0 and state.is_mariadb
-        if end & U32 != header.log_pos and not is_left_out:
+        if end & POSITION_MASK_32 != header.log_pos and not is_left_out:
             raise MalformedStreamError(
                 f"an event that ends at {end} has the end position {header.log_pos} in its header, "
                 f"{state.place()}"
             )
         if state.verify_checksums and state.reader.crc_bytes and not large.is_intact:
             raise ChecksumMismatchError(
-                f"the checksum of a {name_of(header.type)} event of {header.size} bytes "
+                f"the checksum of a {event_type_name(header.type)} event of {header.size} bytes "
                 f"is wrong, {state.place()}"
             )
         crc = large.checksum if state.reader.crc_bytes else large.crc
@@ -112,7 +119,7 @@ class LargeEventParser:
         self._keep(large, at, stop)
         builder = self._batches.builder
         builder.events += 1
-        builder.add_times(header.timestamp, header.timestamp)
-        state.transactions.end_large(builder, large.split, end=end, crc=crc)
+        builder.add_event_times(header.timestamp, header.timestamp)
+        state.transactions.end_large_event(builder, large.split, end=end, crc=crc)
         if state.transactions.open is None:
             self._batches.mark_visible()

@@ -13,28 +13,28 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, Run, key_of
+from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, Run, make_domain_server_key
 
 # The body of a MariaDB GTID event has the sequence number (u64), the domain (u32) and flags (u8),
 # followed by a commit id or padding, and possibly an XID. The server id is in the event header.
-GTID_SERVER: Final = 5
-GTID_SEQUENCE: Final = HEADER_BYTES
-GTID_DOMAIN: Final = HEADER_BYTES + 8
-GTID_FLAGS: Final = HEADER_BYTES + 12
+GTID_SERVER_ID_OFFSET: Final = 5
+GTID_SEQUENCE_OFFSET: Final = HEADER_BYTES
+GTID_DOMAIN_OFFSET: Final = HEADER_BYTES + 8
+GTID_FLAGS_OFFSET: Final = HEADER_BYTES + 12
 GTID_BYTES_MIN: Final = HEADER_BYTES + 13
 
-STANDALONE: Final = 0x01
+FLAG_STANDALONE: Final = 0x01
 """The GTID flag that announces a single statement, without an event that ends the transaction."""
-COMPLETED_XA: Final = 0x80
+FLAG_COMPLETED_XA: Final = 0x80
 """The GTID flag that announces XA COMMIT or XA ROLLBACK, which is also a single statement."""
 _COMMIT_ID, _DDL, _PREPARED_XA = 0x02, 0x20, 0x40
 
-_ENTRY: Final = Struct("<IIQ")
-_COUNT: Final = Struct("<I")
-_COUNT_MASK: Final = 0x0FFF_FFFF
+_GTID_LIST_ENTRY_STRUCT: Final = Struct("<IIQ")
+_GTID_LIST_COUNT_STRUCT: Final = Struct("<I")
+_GTID_LIST_COUNT_MASK: Final = 0x0FFF_FFFF
 """The bits of a GTID_LIST's first word that count its entries. The highest four bits are flags."""
 
-UNTIL_REACHED: Final = 1 << 28
+FLAG_UNTIL_REACHED: Final = 1 << 28
 """This flag tells a replica that it has reached the end given in START SLAVE UNTIL."""
 
 
@@ -53,10 +53,14 @@ class MariaDBGtid:
         if len(event) < GTID_BYTES_MIN:
             raise MalformedEventError(f"a GTID event of {len(event)} bytes is too short")
         return cls(
-            domain=int.from_bytes(event[GTID_DOMAIN : GTID_DOMAIN + 4], "little"),
-            server=int.from_bytes(event[GTID_SERVER : GTID_SERVER + 4], "little"),
-            sequence=int.from_bytes(event[GTID_SEQUENCE : GTID_SEQUENCE + 8], "little"),
-            flags=event[GTID_FLAGS],
+            domain=int.from_bytes(event[GTID_DOMAIN_OFFSET : GTID_DOMAIN_OFFSET + 4], "little"),
+            server=int.from_bytes(
+                event[GTID_SERVER_ID_OFFSET : GTID_SERVER_ID_OFFSET + 4], "little"
+            ),
+            sequence=int.from_bytes(
+                event[GTID_SEQUENCE_OFFSET : GTID_SEQUENCE_OFFSET + 8], "little"
+            ),
+            flags=event[GTID_FLAGS_OFFSET],
         )
 
     @property
@@ -64,23 +68,27 @@ class MariaDBGtid:
         """The 16 bytes that stand for this domain and server id in a `GtidSet`, in place of a MySQL
         server uuid.
         """
-        return key_of(self.domain, self.server)
+        return make_domain_server_key(self.domain, self.server)
 
 
 def commit_id_of(gtid: bytes) -> bytes:
     """Return the group commit id in a GTID event, or b"" if the transaction was committed alone."""
-    return gtid[GTID_FLAGS + 1 : GTID_FLAGS + 9] if gtid[GTID_FLAGS] & _COMMIT_ID else b""
+    return (
+        gtid[GTID_FLAGS_OFFSET + 1 : GTID_FLAGS_OFFSET + 9]
+        if gtid[GTID_FLAGS_OFFSET] & _COMMIT_ID
+        else b""
+    )
 
 
-def as_begin(gtid: bytes) -> bytes:
+def as_ordinary_gtid_event(gtid: bytes) -> bytes:
     """Convert any GTID event, given without its checksum, into that of an ordinary transaction.
 
     The flags after the commit id are cleared, since they would announce a part of a two-phase
     ALTER.
     """
-    flags = gtid[GTID_FLAGS] & ~(STANDALONE | _DDL | _PREPARED_XA | COMPLETED_XA)
+    flags = gtid[GTID_FLAGS_OFFSET] & ~(FLAG_STANDALONE | _DDL | _PREPARED_XA | FLAG_COMPLETED_XA)
     commit_id = commit_id_of(gtid) or bytes(6)
-    return gtid[:GTID_FLAGS] + bytes((flags,)) + commit_id
+    return gtid[:GTID_FLAGS_OFFSET] + bytes((flags,)) + commit_id
 
 
 def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
@@ -89,45 +97,45 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
     Raises MalformedEventError.
     """
     gtids = GtidSet()
-    for run in _gtid_list_runs(event, crc_bytes):
+    for run in _iter_gtid_list_entries(event, crc_bytes):
         gtids.add(*run)
     return gtids
 
 
 def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> Position:
     """Return the last entry of each domain in a GTID_LIST. Raises MalformedEventError."""
-    return Position({}).after(_gtid_list_runs(event, crc_bytes))
+    return Position({}).after(_iter_gtid_list_entries(event, crc_bytes))
 
 
-def _gtid_list_runs(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
+def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
     end = len(event) - crc_bytes
-    if end < HEADER_BYTES + _COUNT.size:
+    if end < HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size:
         raise MalformedEventError(f"a GTID_LIST event of {len(event)} bytes is too short")
-    count = _COUNT.unpack_from(event, HEADER_BYTES)[0] & _COUNT_MASK
-    at = HEADER_BYTES + _COUNT.size
-    if at + count * _ENTRY.size > end:
+    count = _GTID_LIST_COUNT_STRUCT.unpack_from(event, HEADER_BYTES)[0] & _GTID_LIST_COUNT_MASK
+    at = HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size
+    if at + count * _GTID_LIST_ENTRY_STRUCT.size > end:
         raise MalformedEventError(f"a GTID_LIST event without room for its {count} entries")
     for _ in range(count):
-        domain, server, sequence = _ENTRY.unpack_from(event, at)
-        at += _ENTRY.size
+        domain, server, sequence = _GTID_LIST_ENTRY_STRUCT.unpack_from(event, at)
+        at += _GTID_LIST_ENTRY_STRUCT.size
         if sequence > SEQUENCE_MAX:
             raise MalformedEventError("an invalid GTID in a GTID_LIST")
         if sequence:
-            yield key_of(domain, server), "", 1, sequence
+            yield make_domain_server_key(domain, server), "", 1, sequence
 
 
-def fake_gtid_list(
+def build_artificial_gtid_list(
     position: Position, log_pos: int, *, server_id: int, crc: bool, flags: int = 0
 ) -> bytes:
     """Build the artificial GTID_LIST that tells a replica which GTIDs it has at `log_pos`."""
     entries: Sequence[bytes] = [
-        _ENTRY.pack(domain, server, sequence)
+        _GTID_LIST_ENTRY_STRUCT.pack(domain, server, sequence)
         for domain, (server, sequence) in sorted(position.last.items())
     ]
     return build_event(
         EventType.GTID_LIST,
         # Pad an empty list, because MariaDB's own event is never shorter than this.
-        _COUNT.pack(len(entries) | flags) + (b"".join(entries) or b"\0\0"),
+        _GTID_LIST_COUNT_STRUCT.pack(len(entries) | flags) + (b"".join(entries) or b"\0\0"),
         server_id=server_id,
         crc=crc,
         log_pos=log_pos,

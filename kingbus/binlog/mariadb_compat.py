@@ -11,31 +11,31 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.checksum import CRC_BYTES, with_crc
+from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import QUERY_POST_HEADER
 from kingbus.binlog.header import HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb import GTID_BYTES_MIN, GTID_FLAGS, STANDALONE
+from kingbus.binlog.mariadb import FLAG_STANDALONE, GTID_BYTES_MIN, GTID_FLAGS_OFFSET
 
-ANNOTATE: Final = 1
+CAPABILITY_ANNOTATE: Final = 1
 """The capability level from which a replica knows ANNOTATE_ROWS and ignores it."""
-TOLERATE_HOLES: Final = 2
+CAPABILITY_TOLERATE_HOLES: Final = 2
 """The capability level from which events can be left out without a replacement."""
 BINLOG_CHECKPOINT: Final = 3
 """The capability level from which a replica knows BINLOG_CHECKPOINT."""
 GTID: Final = 4
 """The capability level from which a replica also knows GTID and GTID_LIST."""
 
-_TYPE: Final = 4
-_FLAGS: Final = 17
-_THREAD_SPECIFIC: Final = 0x0004
-_SUPPRESS_USE: Final = 0x0008
+_EVENT_TYPE_OFFSET: Final = 4
+_HEADER_FLAGS_OFFSET: Final = 17
+_FLAG_THREAD_SPECIFIC: Final = 0x0004
+_FLAG_SUPPRESS_USE: Final = 0x0008
 _QUERY_BYTES_MIN: Final = QUERY_POST_HEADER + 2
 _USER_VAR_BYTES_MIN: Final = HEADER_BYTES + 6
-_GTID_BYTES: Final = HEADER_BYTES + 19
+_PLAIN_GTID_EVENT_BYTES: Final = HEADER_BYTES + 19
 """The length of a GTID event without a commit id, which BEGIN fits exactly."""
-_TIME_ZONE: Final = 5
+_STATUS_VAR_TIME_ZONE: Final = 5
 _TIME_ZONE_BYTES_MAX: Final = 2 + 255
 """The largest time zone status variable: its code, a length byte, and the name. It pads a BEGIN,
 and the longest XID needs much less padding.
@@ -44,11 +44,11 @@ _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
 @lru_cache(maxsize=16)
-def types_to_change(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
+def unsupported_event_types(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
     """Return for each event type whether it must be changed for a client with this capability."""
     table = np.zeros(256, dtype=np.bool_)
     table[EventType.ANNOTATE_ROWS] = not annotate and (
-        capability < ANNOTATE or capability >= TOLERATE_HOLES
+        capability < CAPABILITY_ANNOTATE or capability >= CAPABILITY_TOLERATE_HOLES
     )
     table[EventType.BINLOG_CHECKPOINT] = capability < BINLOG_CHECKPOINT
     table[EventType.GTID_MARIADB] = table[EventType.GTID_LIST] = capability < GTID
@@ -60,52 +60,52 @@ def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None
     """Return the replacement for an event that the client does not know, or None to leave it
     out.
     """
-    type_ = event[_TYPE]
+    type_ = event[_EVENT_TYPE_OFFSET]
     if type_ == EventType.GTID_MARIADB:
         if len(event) < GTID_BYTES_MIN:
             raise MalformedEventError(f"a GTID event of {len(event)} bytes is too short")
-        if not event[GTID_FLAGS] & STANDALONE:
-            return _begin(event, crc=crc)
-    if capability >= TOLERATE_HOLES:
+        if not event[GTID_FLAGS_OFFSET] & FLAG_STANDALONE:
+            return _build_begin_event(event, crc=crc)
+    if capability >= CAPABILITY_TOLERATE_HOLES:
         return None
-    return _dummy_event(event, crc=crc)
+    return _build_dummy_event(event, crc=crc)
 
 
 def _copy_with_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
     """Copy an event without its checksum, and give it another type and a replacement's flags."""
     changed = bytearray(event[: len(event) - CRC_BYTES] if crc else event)
-    flags = int.from_bytes(changed[_FLAGS:HEADER_BYTES], "little")
-    flags = flags & ~_THREAD_SPECIFIC | _SUPPRESS_USE
-    changed[_FLAGS:HEADER_BYTES] = flags.to_bytes(2, "little")
-    changed[_TYPE] = type_
+    flags = int.from_bytes(changed[_HEADER_FLAGS_OFFSET:HEADER_BYTES], "little")
+    flags = flags & ~_FLAG_THREAD_SPECIFIC | _FLAG_SUPPRESS_USE
+    changed[_HEADER_FLAGS_OFFSET:HEADER_BYTES] = flags.to_bytes(2, "little")
+    changed[_EVENT_TYPE_OFFSET] = type_
     return changed
 
 
-def _begin(event: BytesLike, *, crc: bool) -> bytes:
+def _build_begin_event(event: BytesLike, *, crc: bool) -> bytes:
     """Build a QUERY event with BEGIN that has the same length as the GTID event it replaces."""
     changed = _copy_with_type(event, EventType.QUERY, crc=crc)
-    more = len(changed) - _GTID_BYTES
+    more = len(changed) - _PLAIN_GTID_EVENT_BYTES
     if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
         raise MalformedEventError(f"a GTID event of {len(event)} bytes cannot be replaced by BEGIN")
     # A GTID event with a commit id is longer than BEGIN, so pad the replacement with a time zone
     # status variable.
-    status = bytes((_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""
+    status = bytes((_STATUS_VAR_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""
     body = bytes(11) + len(status).to_bytes(2, "little") + status + b"\0BEGIN"
     changed[HEADER_BYTES:] = body
     return _with_optional_crc(changed, crc=crc)
 
 
-def _dummy_event(event: BytesLike, *, crc: bool) -> bytes:
+def _build_dummy_event(event: BytesLike, *, crc: bool) -> bytes:
     """Build a replacement of the same length that has no effect: a comment or an unused
     variable.
     """
-    old_type = event[_TYPE]
+    old_type = event[_EVENT_TYPE_OFFSET]
     changed = _copy_with_type(event, EventType.QUERY, crc=crc)
     size = len(changed)
     if size < _USER_VAR_BYTES_MIN:
         raise MalformedEventError(f"an event of {len(event)} bytes cannot be replaced")
     if size < _QUERY_BYTES_MIN:
-        changed[_TYPE] = EventType.USER_VAR
+        changed[_EVENT_TYPE_OFFSET] = EventType.USER_VAR
         name = _DUMMY_VARIABLE[: size - (_USER_VAR_BYTES_MIN - 1)]
         changed[HEADER_BYTES:] = len(name).to_bytes(4, "little") + name + b"\1"
     else:
@@ -117,4 +117,4 @@ def _dummy_event(event: BytesLike, *, crc: bool) -> bytes:
 
 
 def _with_optional_crc(event: bytearray, *, crc: bool) -> bytes:
-    return with_crc(event) if crc else bytes(event)
+    return append_crc(event) if crc else bytes(event)

@@ -3,14 +3,19 @@
 from collections.abc import Sequence
 
 from kingbus.binlog.batch import Run
-from kingbus.binlog.errors import FallingNumberError, InconsistentTransactionError
+from kingbus.binlog.errors import InconsistentTransactionError, SequenceOutOfOrderError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import Position, is_key, key_of, split_key
-from kingbus.binlog.mariadb_order import passed_domains, server_ends
+from kingbus.binlog.mariadb_gtid import (
+    Position,
+    is_mariadb_key,
+    make_domain_server_key,
+    split_domain_server_key,
+)
+from kingbus.binlog.mariadb_order import domains_past_position, last_sequence_by_server
 from kingbus.binlog.resume import ResumePoint
 
 
-class Domains:
+class DomainTracker:
     """Tracks the position of each MariaDB domain in one stream, from its resume point on."""
 
     __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_sought")
@@ -18,7 +23,7 @@ class Domains:
     def __init__(self, resume: ResumePoint) -> None:
         self._may_fall = resume.may_fall
         self._last = dict(resume.last_gtids.last)
-        self._ends = server_ends(resume.executed)
+        self._ends = last_sequence_by_server(resume.executed)
         highest = Position.of(resume.executed).last
         self._highest = {domain: number for domain, (_, number) in highest.items()}
         # These are the domains for which the source has accepted the relay's start position, but
@@ -31,15 +36,15 @@ class Domains:
         A number falls if it is not above all earlier numbers of its domain. Raises
         InconsistentTransactionError, and then changes nothing.
         """
-        if not runs or not is_key(runs[0].uuid):
+        if not runs or not is_mariadb_key(runs[0].uuid):
             return False
         falls, ends, highest, last = False, dict(self._ends), dict(self._highest), {}
         for run in runs:
-            if not is_key(run.uuid):
+            if not is_mariadb_key(run.uuid):
                 continue
-            domain, server = split_key(run.uuid)
+            domain, server = split_domain_server_key(run.uuid)
             if run.first <= highest.get(domain, 0):
-                self._check_fall(run, ends.get(run.uuid, 0), highest[domain], place)
+                self._check_sequence_decrease(run, ends.get(run.uuid, 0), highest[domain], place)
                 falls = True
             ends[run.uuid] = run.last
             last[domain] = server, run.last
@@ -55,7 +60,7 @@ class Domains:
         """
         highest, last = {**self._highest}, {}
         for run in runs:
-            domain, server = split_key(run.uuid)
+            domain, server = split_domain_server_key(run.uuid)
             if domain in highest and run.first <= highest[domain]:
                 return False
             highest[domain], last[domain] = run.last, (server, run.last)
@@ -67,7 +72,7 @@ class Domains:
             self._sought -= last.keys()
         return True
 
-    def _check_fall(self, run: Run, end: int, highest: int, place: str) -> None:
+    def _check_sequence_decrease(self, run: Run, end: int, highest: int, place: str) -> None:
         sent = format_gtid(run.uuid, "", run.first)
         if run.first <= end:
             raise InconsistentTransactionError(
@@ -79,7 +84,7 @@ class Domains:
                 ),
             )
         if not self._may_fall:
-            raise FallingNumberError(
+            raise SequenceOutOfOrderError(
                 f"the source sends {sent} after number {highest} of its domain, {place}, which not "
                 "all members can serve"
             )
@@ -89,9 +94,9 @@ class Domains:
 
         `listed` and `last` are the set and the position in the file's GTID_LIST.
         """
-        passed = passed_domains(Position(self._last), listed, last)
+        passed = domains_past_position(Position(self._last), listed, last)
         for domain, (server, number) in last.last.items():
-            if number <= self._ends.get(key_of(domain, server), 0):
+            if number <= self._ends.get(make_domain_server_key(domain, server), 0):
                 continue
             # There is no gap if the relay began after this GTID, and the source has yet to reach
             # the relay's position.

@@ -5,8 +5,8 @@ and the sequence number is the transaction number.
 
 A *position* is the last GTID of each domain. It includes everything before it in that domain, from
 any server. `Position` compares numbers, which is exact while they rise in a domain. Without
-`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and `SkipWindow`
-finds a position in it.
+`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and
+`MariadbSkipWindow` finds a position in it.
 """
 
 import re
@@ -26,9 +26,9 @@ SEQUENCE_MAX: Final = (1 << 63) - 2
 2^64 - 1.
 """
 
-_MARK: Final = b"MariaDB\0"
-_KEY: Final = Struct(">8sII")
-_GTID: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
+_MARIADB_KEY_PREFIX: Final = b"MariaDB\0"
+_MARIADB_KEY_STRUCT: Final = Struct(">8sII")
+_GTID_PATTERN: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
 _U32_MAX: Final = 0xFFFF_FFFF
 
 Run: TypeAlias = tuple[bytes, str, int, int]
@@ -41,25 +41,27 @@ class MalformedPositionError(KingbusError):
     """A malformed MariaDB position."""
 
 
-def key_of(domain: int, server: int) -> bytes:
+def make_domain_server_key(domain: int, server: int) -> bytes:
     """Return the 16-byte key that stands for a domain and server in place of a server uuid."""
-    return _KEY.pack(_MARK, domain, server)
+    return _MARIADB_KEY_STRUCT.pack(_MARIADB_KEY_PREFIX, domain, server)
 
 
-def is_key(uuid: bytes) -> bool:
-    """Return whether these bytes are a MariaDB key from `key_of`, and not a server uuid."""
-    return uuid[:8] == _MARK and len(uuid) == _KEY.size
+def is_mariadb_key(uuid: bytes) -> bool:
+    """Return whether these bytes are a MariaDB key from `make_domain_server_key`, and not a server
+    uuid.
+    """
+    return uuid[:8] == _MARIADB_KEY_PREFIX and len(uuid) == _MARIADB_KEY_STRUCT.size
 
 
-def split_key(key: bytes) -> tuple[int, int]:
-    """Return the domain id and the server id in a key from `key_of`."""
-    _, domain, server = _KEY.unpack(key)
+def split_domain_server_key(key: bytes) -> tuple[int, int]:
+    """Return the domain id and the server id in a key from `make_domain_server_key`."""
+    _, domain, server = _MARIADB_KEY_STRUCT.unpack(key)
     return domain, server
 
 
 def parse_gtid(text: str) -> tuple[int, int, int] | None:
     """Parse a GTID like `0-1-5` into domain, server and sequence number; None if it is invalid."""
-    found = _GTID.fullmatch(text)
+    found = _GTID_PATTERN.fullmatch(text)
     if found is None:
         return None
     domain, server, sequence = (int(number) for number in found.groups())
@@ -68,7 +70,7 @@ def parse_gtid(text: str) -> tuple[int, int, int] | None:
     return domain, server, sequence
 
 
-class _Runs(Protocol):
+class _HasGtidRanges(Protocol):
     """The part of `gtid.GtidSet` that is used here."""
 
     def uuids(self) -> Collection[bytes]: ...
@@ -102,16 +104,16 @@ class Position:
         return cls(last)
 
     @classmethod
-    def of(cls, gtids: _Runs) -> "Position":
+    def of(cls, gtids: _HasGtidRanges) -> "Position":
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
-        if not any(map(is_key, gtids.uuids())):
+        if not any(map(is_mariadb_key, gtids.uuids())):
             # Return early for a MySQL set, which has no domains and can have very many intervals.
             return cls(last)
         for key, _, _, sequence in gtids.runs():
-            if not is_key(key):
+            if not is_mariadb_key(key):
                 continue
-            domain, server = split_key(key)
+            domain, server = split_domain_server_key(key)
             if domain not in last or last[domain][1] < sequence:
                 last[domain] = server, sequence
         return cls(last)
@@ -120,8 +122,8 @@ class Position:
         """Return the position after these transactions, which must be in the order of the log."""
         last = dict(self.last)
         for key, _, _, sequence in runs:
-            if is_key(key):
-                domain, server = split_key(key)
+            if is_mariadb_key(key):
+                domain, server = split_domain_server_key(key)
                 last[domain] = server, sequence
         return Position(last)
 
@@ -133,9 +135,9 @@ class Position:
 
     def end_of(self, uuid: bytes) -> int:
         """Return the position's sequence number in this key's domain, or 0 if there is none."""
-        if not is_key(uuid):
+        if not is_mariadb_key(uuid):
             return 0
-        return self.last.get(split_key(uuid)[0], (0, 0))[1]
+        return self.last.get(split_domain_server_key(uuid)[0], (0, 0))[1]
 
     def covers(self, other: "Position") -> bool:
         """Return whether this position is at or past `other` in every domain."""
@@ -144,7 +146,7 @@ class Position:
             for domain, (_, sequence) in other.last.items()
         )
 
-    def beyond(self, other: "Position") -> "Position":
+    def domains_ahead_of(self, other: "Position") -> "Position":
         """Return the part of this position for the domains in which it is ahead of `other`."""
         return Position(
             {
@@ -157,11 +159,11 @@ class Position:
     # The following methods have the same names as those of GtidSet, so that a dump can treat a
     # MariaDB position like a MySQL replica's GTID set.
 
-    def contains(self, gtids: _Runs) -> bool:
+    def contains(self, gtids: _HasGtidRanges) -> bool:
         """Return whether all GTIDs of a set are at or before this position."""
         return all(last <= self.end_of(uuid) for uuid, _, _, last in gtids.runs())
 
-    def meets(self, gtids: _Runs) -> bool:
+    def meets(self, gtids: _HasGtidRanges) -> bool:
         """Return whether any GTID of a set is at or before this position."""
         return any(first <= self.end_of(uuid) for uuid, _, first, _ in gtids.runs())
 
@@ -193,20 +195,20 @@ class PositionTracker:
 
     def end_of(self, key: bytes) -> int:
         """Return the number up to which this server's next transactions are before the position."""
-        if is_key(key) and split_key(key)[0] in self.ahead:
+        if is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
             return SEQUENCE_MAX
         return self._ends.get(key, 0)
 
-    def is_in(self, gtids: _Runs) -> bool:
+    def is_in(self, gtids: _HasGtidRanges) -> bool:
         """Return whether the reader reaches the position of some domain among these
         transactions.
         """
         return bool(self.ahead) and any(self._reached(run) is not None for run in gtids.runs())
 
     def _reached(self, run: Run) -> int | None:
-        if not is_key(run[0]):
+        if not is_mariadb_key(run[0]):
             return None
-        domain, server = split_key(run[0])
+        domain, server = split_domain_server_key(run[0])
         target = self.ahead.get(domain)
         return (
             domain if target is not None and target[0] == server and target[1] <= run[3] else None
@@ -218,10 +220,10 @@ class PositionTracker:
             key, _, _, last = run
             if (domain := self._reached(run)) is not None:
                 self._ends[key] = self.ahead.pop(domain)[1]
-            elif is_key(key) and split_key(key)[0] in self.ahead:
+            elif is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
                 self._ends[key] = last
 
-    def begin_file(self, before: _Runs, position: Position) -> None:
+    def begin_file(self, before: _HasGtidRanges, position: Position) -> None:
         """Advance the reader to the start of a file that follows the set `before` and `position`.
 
         The reader has not seen all of that set if it starts at this file, or if part of the set is
@@ -234,17 +236,19 @@ class PositionTracker:
             target = self.ahead.pop(domain)
             self._ends[run[0]] = target[1]
             if position.last.get(domain) == target:
-                self._ends |= {key: end for key, _, _, end in runs if split_key(key)[0] == domain}
+                self._ends |= {
+                    key: end for key, _, _, end in runs if split_domain_server_key(key)[0] == domain
+                }
 
 
 class _GtidSetQueries(Protocol):
-    """The methods of `gtid.GtidSet` that `SkipWindow` calls."""
+    """The methods of `gtid.GtidSet` that `MariadbSkipWindow` calls."""
 
     def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
     def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
 
 
-class SkipWindow:
+class MariadbSkipWindow:
     """The transactions that a MariaDB dump skips: those up to `had`, and those after `until`.
 
     A domain that is not in `until` is skipped completely. The answers are valid for transactions
@@ -263,26 +267,28 @@ class SkipWindow:
         self.until = None if until is None else PositionTracker(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)
 
-    def _last_of(self, uuid: bytes) -> int:
+    def _last_sequence_to_send(self, uuid: bytes) -> int:
         return SEQUENCE_MAX if self.until is None else self.until.end_of(uuid)
 
-    def _leaves_out(self, uuid: bytes, first: int, last: int) -> bool:
+    def _skips_whole_range(self, uuid: bytes, first: int, last: int) -> bool:
         if self.given_up is not None and self.given_up.contains_run(uuid, "", first, last):
             return True
-        return last <= self.had.end_of(uuid) or first > self._last_of(uuid)
+        return last <= self.had.end_of(uuid) or first > self._last_sequence_to_send(uuid)
 
-    def contains(self, gtids: _Runs) -> bool:
-        return all(self._leaves_out(uuid, first, last) for uuid, _, first, last in gtids.runs())
+    def contains(self, gtids: _HasGtidRanges) -> bool:
+        return all(
+            self._skips_whole_range(uuid, first, last) for uuid, _, first, last in gtids.runs()
+        )
 
-    def meets(self, gtids: _Runs) -> bool:
+    def meets(self, gtids: _HasGtidRanges) -> bool:
         return any(
             self.overlaps_run(uuid, tag, first, last) for uuid, tag, first, last in gtids.runs()
         )
 
     def contains_gtid(self, uuid: bytes, _tag: str, number: int) -> bool:
-        return self._leaves_out(uuid, number, number)
+        return self._skips_whole_range(uuid, number, number)
 
     def overlaps_run(self, uuid: bytes, _tag: str, first: int, last: int) -> bool:
         if self.given_up is not None and self.given_up.overlaps_run(uuid, "", first, last):
             return True
-        return first <= self.had.end_of(uuid) or last > self._last_of(uuid)
+        return first <= self.had.end_of(uuid) or last > self._last_sequence_to_send(uuid)

@@ -11,18 +11,24 @@ The rules are those of MariaDB's rpl_gtid.cc and sql_repl.cc.
 from collections.abc import Iterable
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, Run, is_key, key_of, split_key
+from kingbus.binlog.mariadb_gtid import (
+    Position,
+    Run,
+    is_mariadb_key,
+    make_domain_server_key,
+    split_domain_server_key,
+)
 
 
-def server_ends(gtids: GtidSet) -> dict[bytes, int]:
+def last_sequence_by_server(gtids: GtidSet) -> dict[bytes, int]:
     """Return the last sequence number for each key of domain and server in a set."""
-    if not any(map(is_key, gtids.uuids())):
+    if not any(map(is_mariadb_key, gtids.uuids())):
         # Return early for a MySQL set, which has no domains and can have very many intervals.
         return {}
-    return {key: last for key, _, _, last in gtids.runs() if is_key(key)}
+    return {key: last for key, _, _, last in gtids.runs() if is_mariadb_key(key)}
 
 
-def position_of(gtids: GtidSet, fallen: str) -> Position:
+def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> Position:
     """Return the MariaDB GTID position at the end of a log with this GTID set.
 
     `fallen` lists the last GTID of the domains whose sequence numbers went down, for which the set
@@ -32,36 +38,36 @@ def position_of(gtids: GtidSet, fallen: str) -> Position:
     return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
 
 
-def _servers_above(gtids: GtidSet, position: Position) -> set[bytes]:
+def _servers_above_position(gtids: GtidSet, position: Position) -> set[bytes]:
     """Return the keys of other servers whose last numbers are at or above the domain's position."""
     found = set()
-    for key, end in server_ends(gtids).items():
-        domain, server = split_key(key)
+    for key, end in last_sequence_by_server(gtids).items():
+        domain, server = split_domain_server_key(key)
         last = position.last.get(domain)
         if last is not None and last[0] != server and last[1] <= end:
             found.add(key)
     return found
 
 
-def fallen_of(gtids: GtidSet, position: Position) -> str:
+def format_out_of_order_domains(gtids: GtidSet, position: Position) -> str:
     """Return, as text, the domains of `position` whose last number is not above all others."""
-    domains = {split_key(key)[0] for key in _servers_above(gtids, position)}
+    domains = {split_domain_server_key(key)[0] for key in _servers_above_position(gtids, position)}
     return str(Position({domain: position.last[domain] for domain in domains}))
 
 
-def fallen_after(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
+def update_out_of_order_domains(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
     """Update `fallen`, the last GTIDs of the domains whose sequence numbers went down, after more
     transactions. `runs` must be in log order, and `gtids` must include them.
     """
-    return fallen_of(gtids, Position.parse(fallen).after(runs))
+    return format_out_of_order_domains(gtids, Position.parse(fallen).after(runs))
 
 
-def ending_at(gtids: GtidSet, position: Position) -> GtidSet:
+def trim_set_to_position(gtids: GtidSet, position: Position) -> GtidSet:
     """Return the set without the servers that have numbers above the position.
 
     `Position.of` the result is then `position`, which is all that a replica tells its source.
     """
-    above = _servers_above(gtids, position)
+    above = _servers_above_position(gtids, position)
     return gtids.only(gtids.uuids() - above) if above else gtids
 
 
@@ -75,36 +81,42 @@ def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
         return position
     rest = Position.of(gtids.subtract(given_up)).last
     last = {
-        domain: rest[domain] if given_up.contains_gtid(key_of(domain, end[0]), "", end[1]) else end
+        domain: rest[domain]
+        if given_up.contains_gtid(make_domain_server_key(domain, end[0]), "", end[1])
+        else end
         for domain, end in position.last.items()
         if domain in rest
     }
     return Position(last)
 
 
-def state_text(gtids: GtidSet, position: Position) -> str:
+def format_gtid_binlog_state(gtids: GtidSet, position: Position) -> str:
     """Format `gtid_binlog_state`: each server's last GTID, with a domain's position listed last."""
-    ends = [(*split_key(key), end) for key, end in server_ends(gtids).items()]
+    ends = [
+        (*split_domain_server_key(key), end) for key, end in last_sequence_by_server(gtids).items()
+    ]
     ends.sort(key=lambda each: (each[0], position.last.get(each[0]) == each[1:]))
     return ",".join(f"{domain}-{server}-{end}" for domain, server, end in ends)
 
 
-def position_in_state(text: str) -> Position:
+def parse_gtid_binlog_state(text: str) -> Position:
     """Return the position in a `gtid_binlog_state` text. Raises MalformedPositionError."""
     parts = (Position.parse(each).last for each in text.split(","))
     return Position({domain: end for part in parts for domain, end in part.items()})
 
 
-def passed_domains(position: Position, gtids: GtidSet, last: Position) -> set[int]:
+def domains_past_position(position: Position, gtids: GtidSet, last: Position) -> set[int]:
     """Return the domains in which a log has transactions after `position`.
 
     The log has the set `gtids` and ends at `last`. If there is such a domain, a replica at
     `position` cannot start with the file that follows.
     """
-    ends = server_ends(gtids)
+    ends = last_sequence_by_server(gtids)
     found = set()
     for domain, end in last.last.items():
         had = position.last.get(domain)
-        if had is None or (had != end and had[1] <= ends.get(key_of(domain, had[0]), 0)):
+        if had is None or (
+            had != end and had[1] <= ends.get(make_domain_server_key(domain, had[0]), 0)
+        ):
             found.add(domain)
     return found

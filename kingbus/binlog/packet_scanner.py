@@ -7,21 +7,27 @@ of a file and events of several packets are rare, and are handled one by one.
 import numpy as np
 
 from kingbus.binlog.batch_cutter import BatchCutter
-from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import (
-    HeadReceivedError,
+    FileHeadReceivedError,
     MalformedStreamError,
     StreamEndedError,
-    error_fields,
-    error_packet,
+    exception_for_err_packet,
+    parse_err_packet,
 )
-from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType, name_of
+from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType, event_type_name
 from kingbus.binlog.events import Heartbeat, Rotate
 from kingbus.binlog.file_tracker import FileTracker
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, EventHeader
 from kingbus.binlog.large_parser import LargeEventParser
-from kingbus.binlog.packet_layout import FLAGS_AT, LOG_POS_AT, ONE_BY_ONE, TYPE_AT, U32
-from kingbus.binlog.receive_buffer import PACKET_HEADER
+from kingbus.binlog.packet_layout import (
+    IS_PARSED_INDIVIDUALLY,
+    PACKET_FLAGS_OFFSET,
+    PACKET_LOG_POS_OFFSET,
+    PACKET_TYPE_OFFSET,
+    POSITION_MASK_32,
+)
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.binlog.run_parser import RunParser
 from kingbus.binlog.stream_state import StreamState
 
@@ -64,44 +70,46 @@ class PacketScanner:
             stop, offsets = int(offsets[-1]), offsets[:-1]
             is_full = True
         if len(offsets):
-            self._scan(offsets, stop)
+            self._scan_packets(offsets, stop)
         is_full |= (
             self._batches.builder.bytes >= self._batch_bytes
             and not self._state.expects_previous_gtids
         )
         if is_full:
-            self._batches.emit_all()
+            self._batches.emit_all_packets()
         return is_full or bool(len(offsets))
 
-    def _scan(self, offsets: Indexes, stop: int) -> None:
+    def _scan_packets(self, offsets: IndexArray, stop: int) -> None:
         """Process the packets at `offsets` in the buffer, the last of which ends at `stop`."""
         state = self._state
         buffer = state.buffer
-        bytes8, u32 = buffer.bytes8, buffer.unaligned("<u4")
+        bytes8, u32 = buffer.bytes8, buffer.unaligned_int_view("<u4")
         numbers = bytes8[offsets + 3]
         wrong = numbers != (np.arange(len(numbers)) + state.sequence).astype(np.uint8)
         if state.is_numbered and wrong.any():
             at = int(wrong.argmax())
             if at:  # Process the valid packets before the wrong packet first.
-                self._scan(offsets[:at], int(offsets[at]))
+                self._scan_packets(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
                 f"the source sent packet sequence number {numbers[at]} instead of "
                 f"{state.sequence}, {state.place()}"
             )
         state.sequence = (state.sequence + len(numbers)) & 0xFF
         stops = np.append(offsets[1:], stop)
-        lengths = stops - offsets - PACKET_HEADER
+        lengths = stops - offsets - PACKET_HEADER_BYTES
         full = lengths == state.packet_length_max
         continues = np.empty_like(full)
         continues[0] = state.large is not None
         continues[1:] = full[:-1]
         special = full | continues
         special |= lengths <= HEADER_BYTES
-        special |= bytes8[offsets + PACKET_HEADER] != 0
-        special |= ONE_BY_ONE[bytes8[offsets + TYPE_AT]]
-        unplaced = u32[offsets + LOG_POS_AT] == 0
+        special |= bytes8[offsets + PACKET_HEADER_BYTES] != 0
+        special |= IS_PARSED_INDIVIDUALLY[bytes8[offsets + PACKET_TYPE_OFFSET]]
+        unplaced = u32[offsets + PACKET_LOG_POS_OFFSET] == 0
         if state.is_mariadb:
-            unplaced &= (buffer.unaligned("<u2")[offsets + FLAGS_AT] & FLAG_ARTIFICIAL) != 0
+            unplaced &= (
+                buffer.unaligned_int_view("<u2")[offsets + PACKET_FLAGS_OFFSET] & FLAG_ARTIFICIAL
+            ) != 0
         special |= unplaced
         # The offsets stay valid during this loop, because discarding a packet only advances `base`
         # and never moves data in the buffer.
@@ -109,13 +117,13 @@ class PacketScanner:
         for at in np.flatnonzero(special).tolist():
             if first < at:
                 self._runs.parse(offsets[first:at], stops[first:at])
-            self._special_packet(int(offsets[at]), int(stops[at]))
+            self._handle_special_packet(int(offsets[at]), int(stops[at]))
             first = at + 1
         if first < len(offsets):
             self._runs.parse(offsets[first:], stops[first:])
-        self._note_open_bytes()
+        self._update_open_transaction_size()
 
-    def _note_open_bytes(self) -> None:
+    def _update_open_transaction_size(self) -> None:
         state = self._state
         large = 0 if state.large is None else state.large.received
         if state.transactions.open is None:
@@ -123,21 +131,21 @@ class PacketScanner:
         else:
             state.open_transaction_bytes = state.cursor - state.transactions.open_position + large
 
-    def _special_packet(self, at: int, stop: int) -> None:
+    def _handle_special_packet(self, at: int, stop: int) -> None:
         """Handle a packet that is not an ordinary event, or whose event spans several packets."""
         state = self._state
-        data, length = state.buffer.data, stop - at - PACKET_HEADER
+        data, length = state.buffer.data, stop - at - PACKET_HEADER_BYTES
         if state.large is not None:
             self._large.add(state.large, at, stop)
             return
         if length == 0:
             raise MalformedStreamError(f"the source sent an empty packet, {state.place()}")
-        mark = data[at + PACKET_HEADER]
-        payload = state.buffer.view[at + PACKET_HEADER : stop]
+        mark = data[at + PACKET_HEADER_BYTES]
+        payload = state.buffer.view[at + PACKET_HEADER_BYTES : stop]
         if mark == 0xFE and length < 9:
             raise StreamEndedError("the source ended the stream")
         if mark == 0xFF:
-            raise error_packet(*error_fields(bytes(payload)))
+            raise exception_for_err_packet(*parse_err_packet(bytes(payload)))
         if mark != 0 or length <= HEADER_BYTES:
             raise MalformedStreamError(
                 f"a packet of {length} bytes starts with {mark:#04x}, {state.place()}"
@@ -152,9 +160,11 @@ class PacketScanner:
                 f"an event of {len(event)} bytes has the size {header.size} in its header, "
                 f"{state.place()}"
             )
-        self._special_event(at, stop, header, event)
+        self._handle_special_event(at, stop, header, event)
 
-    def _special_event(self, at: int, stop: int, header: EventHeader, event: memoryview) -> None:
+    def _handle_special_event(
+        self, at: int, stop: int, header: EventHeader, event: memoryview
+    ) -> None:
         state = self._state
         is_rotate = header.type == EventType.ROTATE
         if is_rotate and header.log_pos == 0 and header.is_artificial:
@@ -163,7 +173,7 @@ class PacketScanner:
             self._batches.drop(stop)
         elif not state.file:
             raise MalformedStreamError(
-                f"the stream starts with {name_of(header.type)} instead of a ROTATE event"
+                f"the stream starts with {event_type_name(header.type)} instead of a ROTATE event"
             )
         elif header.type == EventType.FORMAT_DESCRIPTION:
             self._files.format_description(at, stop, header, event)
@@ -172,20 +182,20 @@ class PacketScanner:
             self._files.heartbeat(Heartbeat.decode(event, crc_bytes=state.reader.crc_bytes))
             self._batches.drop(stop)
         elif header.type == EventType.START_ENCRYPTION:
-            self._start_encryption(at, stop, header, event)
+            self._handle_start_encryption(at, stop, header, event)
         elif header.type == EventType.GTID_LIST and header.is_artificial:
             state.check_crc(event, header.type)
             # Like MySQL's heartbeat, an artificial GTID_LIST marks the end of skipped events.
-            position = state.cursor + ((header.log_pos - state.cursor) & U32)
-            self._files.continue_at(position, "GTID_LIST")
+            position = state.cursor + ((header.log_pos - state.cursor) & POSITION_MASK_32)
+            self._files.skip_to_position(position, "GTID_LIST")
             self._batches.drop(stop)
         elif (
             header.log_pos == 0
-            and (state.cursor + header.size) & U32
+            and (state.cursor + header.size) & POSITION_MASK_32
             and (header.is_artificial or not state.is_mariadb)
         ):
             raise MalformedStreamError(
-                f"the source unexpectedly sent an artificial {name_of(header.type)} event, "
+                f"the source unexpectedly sent an artificial {event_type_name(header.type)} event, "
                 f"{state.place()}"
             )
         else:
@@ -195,9 +205,11 @@ class PacketScanner:
                 self._files.gtid_list(event)
             self._runs.parse(np.array([at]), np.array([stop]))
             if self._head_only and header.type in {EventType.PREVIOUS_GTIDS, EventType.GTID_LIST}:
-                raise HeadReceivedError(f"the head of {state.file} was received")
+                raise FileHeadReceivedError(f"the head of {state.file} was received")
 
-    def _start_encryption(self, at: int, stop: int, header: EventHeader, event: memoryview) -> None:
+    def _handle_start_encryption(
+        self, at: int, stop: int, header: EventHeader, event: memoryview
+    ) -> None:
         """Handle START_ENCRYPTION, which marks an encrypted MariaDB file that is sent in plain
         text.
 

@@ -10,7 +10,7 @@ import zstandard
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.header import EVENT_SIZE_AT, HEADER_BYTES
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, HEADER_BYTES
 from kingbus.binlog.table_map import packed
 
 EVENT_BYTES_MAX: Final = 16 << 20
@@ -20,12 +20,12 @@ truncated.
 _END, _COMPRESSION, _UNPACKED_SIZE = 0, 2, 3
 _ZSTD, _NONE = 0, 255
 _HEADER_BYTES_MAX: Final = 4 << 10
-_STEP_BYTES: Final = 256
+_DECOMPRESS_STEP_BYTES: Final = 256
 """How many compressed bytes are decompressed in one step. The library cannot limit a step's output,
 so the input is limited. Four bytes can stand for a block of 128 KiB, so a step gives about 8 MiB at
 most.
 """
-_WINDOW_BYTES_MAX: Final = 128 << 20
+_ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The largest zstd window that is accepted. The highest compression level needs this much; the
 default level needs 2 MiB.
 """
@@ -33,11 +33,11 @@ default level needs 2 MiB.
 
 def is_whole(event: bytes) -> bool:
     """Return whether `PayloadReader` returned all of this event, and not only its beginning."""
-    return len(event) == _size(event)
+    return len(event) == _declared_event_size(event)
 
 
-def _size(event: bytes | bytearray) -> int:
-    return int.from_bytes(event[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
+def _declared_event_size(event: bytes | bytearray) -> int:
+    return int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
 
 
 class PayloadReader:
@@ -68,7 +68,7 @@ class PayloadReader:
         Raises MalformedEventError.
         """
         for data in self.unpack(part):
-            yield from self._events_with(data)
+            yield from self._split_into_events(data)
 
     def unpack(self, part: bytes) -> Iterator[bytes]:
         """Decompress the next part like `take`, but yield raw bytes without regard to event
@@ -76,8 +76,8 @@ class PayloadReader:
         """
         if self._compression is None:
             part = self._read_header(self._kept + part)
-        for at in range(0, len(part), _STEP_BYTES):
-            step = part[at : at + _STEP_BYTES]
+        for at in range(0, len(part), _DECOMPRESS_STEP_BYTES):
+            step = part[at : at + _DECOMPRESS_STEP_BYTES]
             if data := step if self._compression == _NONE else self._decompress_step(step):
                 yield data
 
@@ -115,7 +115,7 @@ class PayloadReader:
                 if len(step) <= CRC_BYTES:
                     self._kept = step
                     break
-                unpacker = zstandard.ZstdDecompressor(max_window_size=_WINDOW_BYTES_MAX)
+                unpacker = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_BYTES_MAX)
                 self._unpack = unpacker.decompressobj()
             try:
                 unpacked += self._unpack.decompress(step)
@@ -132,13 +132,13 @@ class PayloadReader:
                 raise MalformedEventError("a compressed transaction is larger than it states")
         return unpacked
 
-    def _events_with(self, data: bytes) -> Iterator[bytes]:
+    def _split_into_events(self, data: bytes) -> Iterator[bytes]:
         skipped = min(self._skipped, len(data))
         self._skipped -= skipped
         events = self._events
         events += memoryview(data)[skipped:]
         while len(events) >= HEADER_BYTES:
-            size = _size(events)
+            size = _declared_event_size(events)
             if size < HEADER_BYTES:
                 raise MalformedEventError(
                     f"an event of {size} bytes in a compressed transaction is too short"

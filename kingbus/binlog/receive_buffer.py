@@ -15,19 +15,19 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-PACKET_HEADER: Final = 4
+PACKET_HEADER_BYTES: Final = 4
 PACKET_LENGTH_MAX: Final = 0xFF_FFFF
 """A packet of this length continues in the next one."""
 
 READ_BYTES_MIN: Final = 256 << 10
 """The least free memory for a read. At 500 MB/s a read returns about this much."""
 
-_SPARE_BYTES: Final = 64
+_END_PADDING_BYTES: Final = 64
 """Spare bytes at the end of the buffer, so that the header fields of many packets can be read at
 once without checking for short packets.
 """
 
-_DENSE_BYTES: Final = 160
+_SMALL_PACKET_AVERAGE_BYTES: Final = 160
 """Packet boundaries are guessed with numpy up to this average packet size. Guessing takes as long
 as a walk over packets of 210 bytes, and after a wrong guess the walk is needed as well.
 """
@@ -35,12 +35,12 @@ as a walk over packets of 210 bytes, and after a wrong guess the walk is needed 
 _GUESS_BYTES_MIN: Final = 16 << 10
 """Below this many bytes, walking from packet to packet is faster than guessing the boundaries."""
 
-_EVENT_SIZE_AT: Final = PACKET_HEADER + 1 + 9
+_EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + 9
 """The offset of the event's size in its packet."""
 
-_NONE: Final = np.zeros(0, dtype=np.int64)
+_NO_OFFSETS: Final = np.zeros(0, dtype=np.int64)
 
-_first_word: Final = Struct("<I").unpack_from
+_unpack_packet_header: Final = Struct("<I").unpack_from
 
 
 class ReceiveBuffer:
@@ -66,8 +66,8 @@ class ReceiveBuffer:
         event.
         """
         self._prefix = prefix_bytes
-        self._capacity_usual = bytes_usual + READ_BYTES_MIN + _SPARE_BYTES
-        self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _SPARE_BYTES
+        self._capacity_usual = bytes_usual + READ_BYTES_MIN + _END_PADDING_BYTES
+        self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _END_PADDING_BYTES
         self._is_dense = False
         self.base = 0
         self.end = 0
@@ -97,65 +97,70 @@ class ReceiveBuffer:
         held, capacity = len(self), len(self.data)
         if not held:
             self.base = self.end = 0
-        is_at_end = capacity - _SPARE_BYTES - self.end < READ_BYTES_MIN
-        fits_usual = held + READ_BYTES_MIN + _SPARE_BYTES <= self._capacity_usual
+        is_at_end = capacity - _END_PADDING_BYTES - self.end < READ_BYTES_MIN
+        fits_usual = held + READ_BYTES_MIN + _END_PADDING_BYTES <= self._capacity_usual
         if capacity > self._capacity_usual and fits_usual and (is_at_end or not held):
             self._allocate(self._capacity_usual)
         elif is_at_end:
             self.view[:held] = self.view[self.base : self.end]
             self.base, self.end = 0, held
-            if capacity - _SPARE_BYTES - held < READ_BYTES_MIN:
+            if capacity - _END_PADDING_BYTES - held < READ_BYTES_MIN:
                 if capacity >= self._capacity_max:
                     raise BufferError("the receive buffer is full")
                 self._allocate(self._capacity_max)
-        return self.view[self.end : len(self.data) - _SPARE_BYTES]
+        return self.view[self.end : len(self.data) - _END_PADDING_BYTES]
 
     def wrote(self, count: int) -> None:
         self.end += count
-        assert self.end <= len(self.data) - _SPARE_BYTES
+        assert self.end <= len(self.data) - _END_PADDING_BYTES
 
     def walk(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
         """Return the offsets of the complete packets that start from `at` and before `until`.
 
         The second value is the end of the last packet, which may lie after `until`.
         """
-        limit = min(until, self.end - PACKET_HEADER + 1)
+        limit = min(until, self.end - PACKET_HEADER_BYTES + 1)
         if at >= limit:
-            return _NONE, at
-        first, second = at, at + (_first_word(self.data, at)[0] & PACKET_LENGTH_MAX) + PACKET_HEADER
+            return _NO_OFFSETS, at
+        first, second = (
+            at,
+            at
+            + (_unpack_packet_header(self.data, at)[0] & PACKET_LENGTH_MAX)
+            + PACKET_HEADER_BYTES,
+        )
         if second > self.end:
             # Return cheaply if the first packet is incomplete. For a large packet this may happen
             # every 16 KiB.
-            return _NONE, at
+            return _NO_OFFSETS, at
         may_guess = self._is_dense and limit - second >= _GUESS_BYTES_MIN
-        guessed, at = self._guess(at, limit) if may_guess else (_NONE, at)
+        guessed, at = self._guess(at, limit) if may_guess else (_NO_OFFSETS, at)
         walked: list[int] = []
-        append, data, word = walked.append, self.data, _first_word
+        append, data, word = walked.append, self.data, _unpack_packet_header
         while at < limit:
             append(at)
-            at += (word(data, at)[0] & PACKET_LENGTH_MAX) + PACKET_HEADER
+            at += (word(data, at)[0] & PACKET_LENGTH_MAX) + PACKET_HEADER_BYTES
         offsets = np.concatenate((guessed, np.array(walked, dtype=np.int64)))
         if at > self.end:
             at, offsets = int(offsets[-1]), offsets[:-1]
-        self._is_dense = at - first <= _DENSE_BYTES * len(offsets)
+        self._is_dense = at - first <= _SMALL_PACKET_AVERAGE_BYTES * len(offsets)
         return offsets, at
 
     def _guess(self, at: int, limit: int) -> tuple[NDArray[np.int64], int]:
         """Find the leading packets that contain events with numpy, and return their offsets and
         end.
         """
-        low, words = self.bytes8, self.unaligned("<u4")
+        low, words = self.bytes8, self.unaligned_int_view("<u4")
         # Comparing two bytes excludes most offsets; only the others are compared completely.
-        more, size = 1 + self._prefix, _EVENT_SIZE_AT + self._prefix
+        more, size = 1 + self._prefix, _EVENT_SIZE_OFFSET + self._prefix
         may_be = low[at:limit] - np.uint8(more) == low[at + size : limit + size]
         may_be &= low[at + 2 : limit + 2] == low[at + size + 2 : limit + size + 2]
         places = np.flatnonzero(may_be) + at
         lengths = words[places].astype(np.int64) & PACKET_LENGTH_MAX
-        events = (lengths - more == words[places + size]) & (low[places + PACKET_HEADER] == 0)
+        events = (lengths - more == words[places + size]) & (low[places + PACKET_HEADER_BYTES] == 0)
         places = places[events]
-        stops = places + lengths[events] + PACKET_HEADER
+        stops = places + lengths[events] + PACKET_HEADER_BYTES
         if not len(places) or places[0] != at:
-            return _NONE, at
+            return _NO_OFFSETS, at
         chain: list[NDArray[np.int64]] = []
         first, last = 0, len(places) - 1
         for last_before in [*np.flatnonzero(stops[:-1] != places[1:]).tolist(), last]:
@@ -169,7 +174,7 @@ class ReceiveBuffer:
                 break
         return np.concatenate(chain), at
 
-    def unaligned(self, dtype: str) -> NDArray[np.uint64]:
+    def unaligned_int_view(self, dtype: str) -> NDArray[np.uint64]:
         """Return a view of the buffer with an integer of this type starting at every byte
         offset.
         """

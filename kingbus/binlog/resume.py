@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from kingbus.binlog.batch import Run
-from kingbus.binlog.boundary import CLASS_OF_TYPE, Codes, EventClass, Indexes
+from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, EventCodeArray, IndexArray
 from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import Position
@@ -105,7 +105,7 @@ class StoredPartChecker:
         """
         return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
 
-    def check_head(self, previous_gtids: bytes) -> None:
+    def check_previous_gtids(self, previous_gtids: bytes) -> None:
         """Raise SourceError unless the source's file has the same previous GTIDs as the stored
         file.
         """
@@ -116,7 +116,7 @@ class StoredPartChecker:
                 "relay's"
             )
 
-    def check_skip(self, position: int) -> None:
+    def check_skip_target(self, position: int) -> None:
         """Raise SourceError if the source skips to a position where the stored file cannot
         continue.
         """
@@ -127,8 +127,8 @@ class StoredPartChecker:
                 f"{resume.file_name}, and at {resume.position} of the relay's"
             )
 
-    def check_events(
-        self, types: Codes, starts: Indexes, ends: Indexes, gtids: Sequence[Run] = ()
+    def check_events_are_stored(
+        self, types: EventCodeArray, starts: IndexArray, ends: IndexArray, gtids: Sequence[Run] = ()
     ) -> None:
         """Raise SourceError unless the relay has these events, which begin before the stored end.
 
@@ -150,7 +150,7 @@ class StoredPartChecker:
                 # instead.
                 unproven &= ends > self._last.end_position
         else:
-            self._check_gtids(gtids)
+            self._check_gtids_are_stored(gtids)
             follows_gtid = np.logical_or.accumulate(classes == EventClass.GTID) | self._has_gtid
             unproven &= ~follows_gtid | is_incident
             self._has_gtid |= bool(gtids)
@@ -161,7 +161,7 @@ class StoredPartChecker:
                 f"{resume.position}"
             )
 
-    def _check_gtids(self, gtids: Sequence[Run]) -> None:
+    def _check_gtids_are_stored(self, gtids: Sequence[Run]) -> None:
         resume = self._resume
         for run in gtids:
             if not resume.executed.contains_run(run.uuid, run.tag, run.first, run.last):
@@ -171,7 +171,7 @@ class StoredPartChecker:
                     "source"
                 )
 
-    def check_next(self, type_: int) -> None:
+    def check_first_new_event(self, type_: int) -> None:
         """Raise SourceError if the event at the stored end continues a discarded transaction."""
         resume = self._resume
         if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
@@ -180,7 +180,7 @@ class StoredPartChecker:
                 "transaction, and the relay's last one ends there"
             )
 
-    def compare(self, starts: Indexes, ends: Indexes, crc_of: Callable[[int], int]) -> None:
+    def compare(self, starts: IndexArray, ends: IndexArray, crc_of: Callable[[int], int]) -> None:
         """Compare the last stored transaction with the source's, by positions and two event CRCs.
 
         `starts` and `ends` describe events before the stored end. Raises SourceLostTailError if the

@@ -10,16 +10,22 @@ import numpy as np
 
 from kingbus.binlog.batch import Run
 from kingbus.binlog.batch_cutter import BatchCutter
-from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, Indexes
-from kingbus.binlog.checksum import are_intact, is_intact
+from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, IndexArray
+from kingbus.binlog.checksum import all_have_valid_crc, has_valid_crc
 from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceError
-from kingbus.binlog.event_types import EventType, name_of
+from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.file_tracker import FileTracker
-from kingbus.binlog.packet_layout import EVENT_AT, LOG_POS_AT, SIZE_AT, TYPE_AT, U32
+from kingbus.binlog.packet_layout import (
+    PACKET_EVENT_OFFSET,
+    PACKET_EVENT_SIZE_OFFSET,
+    PACKET_LOG_POS_OFFSET,
+    PACKET_TYPE_OFFSET,
+    POSITION_MASK_32,
+)
 from kingbus.binlog.stream_state import StreamState
 from kingbus.crc import crc32
 
-_BETWEEN_GROUPS: Final = frozenset(
+_TYPES_AFTER_SKIPPED_GROUP: Final = frozenset(
     (
         EventType.GTID_MARIADB,
         EventType.BINLOG_CHECKPOINT,
@@ -41,7 +47,7 @@ class RunParser:
         self._batches = batches
         self._files = files
 
-    def parse(self, offsets: Indexes, stops: Indexes) -> None:
+    def parse(self, offsets: IndexArray, stops: IndexArray) -> None:
         """Parse ordinary events, which take one packet each and are stored as they are."""
         if not self._state.file or self._state.expects_description:
             raise MalformedStreamError(
@@ -51,19 +57,23 @@ class RunParser:
             count = self._parse_contiguous(offsets, stops)
             offsets, stops = offsets[count:], stops[count:]
 
-    def _parse_contiguous(self, offsets: Indexes, stops: Indexes) -> int:
+    def _parse_contiguous(self, offsets: IndexArray, stops: IndexArray) -> int:
         """Process the leading events that are contiguous in the file, and return how many there
         were.
         """
         state = self._state
-        sizes = stops - offsets - EVENT_AT
+        sizes = stops - offsets - PACKET_EVENT_OFFSET
         ends = state.cursor + np.cumsum(sizes)
-        wrong = self._wrong_position(offsets, sizes, ends)
-        if wrong is not None and wrong[0] == 0 and self._skips_to(int(offsets[0]), int(sizes[0])):
+        wrong = self._find_wrong_position(offsets, sizes, ends)
+        if (
+            wrong is not None
+            and wrong[0] == 0
+            and self._follow_mariadb_skip(int(offsets[0]), int(sizes[0]))
+        ):
             ends = state.cursor + np.cumsum(sizes)
-            wrong = self._wrong_position(offsets, sizes, ends)
+            wrong = self._find_wrong_position(offsets, sizes, ends)
         if wrong is None and state.verify_checksums and state.reader.crc_bytes:
-            wrong = self._wrong_checksum(offsets, stops, ends)
+            wrong = self._find_wrong_checksum(offsets, stops, ends)
         if wrong is not None:
             at, error = wrong
             if at:  # Process the valid events before the wrong event first.
@@ -75,11 +85,13 @@ class RunParser:
             offsets, stops, ends = offsets[count:], stops[count:], ends[count:]
         if len(offsets):
             if state.cursor == state.held_end:
-                state.held.check_next(state.buffer.data[int(offsets[0]) + TYPE_AT])
-            self._store(offsets, stops, ends)
+                state.held.check_first_new_event(
+                    state.buffer.data[int(offsets[0]) + PACKET_TYPE_OFFSET]
+                )
+            self._add_events_to_batch(offsets, stops, ends)
         return taken
 
-    def _skips_to(self, at: int, size: int) -> bool:
+    def _follow_mariadb_skip(self, at: int, size: int) -> bool:
         """Detect that a MariaDB source skipped transactions before this event, and continue there.
 
         Return whether it did. In a dump by GTID, MariaDB skips the transactions that the relay has
@@ -92,27 +104,37 @@ class RunParser:
             not state.is_mariadb
             or state.resume.by_position
             or state.transactions.open is not None
-            or data[at + TYPE_AT] not in _BETWEEN_GROUPS
-            or int.from_bytes(data[at + SIZE_AT : at + SIZE_AT + 4], "little") != size
+            or data[at + PACKET_TYPE_OFFSET] not in _TYPES_AFTER_SKIPPED_GROUP
+            or int.from_bytes(
+                data[at + PACKET_EVENT_SIZE_OFFSET : at + PACKET_EVENT_SIZE_OFFSET + 4], "little"
+            )
+            != size
         ):
             return False
-        end = int.from_bytes(data[at + LOG_POS_AT : at + LOG_POS_AT + 4], "little")
-        skipped = (end - size - state.cursor) & U32
+        end = int.from_bytes(
+            data[at + PACKET_LOG_POS_OFFSET : at + PACKET_LOG_POS_OFFSET + 4], "little"
+        )
+        skipped = (end - size - state.cursor) & POSITION_MASK_32
         if not end or not skipped:
             return False
-        self._files.continue_at(state.cursor + skipped, name_of(data[at + TYPE_AT]))
+        self._files.skip_to_position(
+            state.cursor + skipped, event_type_name(data[at + PACKET_TYPE_OFFSET])
+        )
         return True
 
-    def _wrong_position(
-        self, offsets: Indexes, sizes: Indexes, ends: Indexes
+    def _find_wrong_position(
+        self, offsets: IndexArray, sizes: IndexArray, ends: IndexArray
     ) -> tuple[int, SourceError] | None:
         """Return the index and error of the first event whose header has a wrong size or
         position.
         """
         state = self._state
-        u32 = state.buffer.unaligned("<u4")
-        said_sizes, said_ends = u32[offsets + SIZE_AT], u32[offsets + LOG_POS_AT]
-        misplaced = said_ends != (ends & U32)
+        u32 = state.buffer.unaligned_int_view("<u4")
+        said_sizes, said_ends = (
+            u32[offsets + PACKET_EVENT_SIZE_OFFSET],
+            u32[offsets + PACKET_LOG_POS_OFFSET],
+        )
+        misplaced = said_ends != (ends & POSITION_MASK_32)
         if state.is_mariadb:
             misplaced &= said_ends != 0
         wrong = (said_sizes != sizes) | misplaced
@@ -124,25 +146,28 @@ class RunParser:
             f"{ends[at]} says {said_sizes[at]} bytes and end {said_ends[at]}"
         )
 
-    def _wrong_checksum(
-        self, offsets: Indexes, stops: Indexes, ends: Indexes
+    def _find_wrong_checksum(
+        self, offsets: IndexArray, stops: IndexArray, ends: IndexArray
     ) -> tuple[int, SourceError] | None:
         """Return the index and error of the first event with a wrong checksum, or None."""
         state = self._state
         buffer = state.buffer
-        view, words = buffer.view, buffer.unaligned("<u4")
-        if are_intact(view, words, offsets, int(stops[-1])):
+        view, words = buffer.view, buffer.unaligned_int_view("<u4")
+        if all_have_valid_crc(view, words, offsets, int(stops[-1])):
             return None
-        events = zip((offsets + EVENT_AT).tolist(), stops.tolist(), strict=True)
-        at = next(at for at, (begin, end) in enumerate(events) if not is_intact(view[begin:end]))
-        type_ = int(state.buffer.data[int(offsets[at]) + TYPE_AT])
+        events = zip((offsets + PACKET_EVENT_OFFSET).tolist(), stops.tolist(), strict=True)
+        at = next(
+            at for at, (begin, end) in enumerate(events) if not has_valid_crc(view[begin:end])
+        )
+        type_ = int(state.buffer.data[int(offsets[at]) + PACKET_TYPE_OFFSET])
         return at, ChecksumMismatchError(
-            f"the checksum of the {name_of(type_)} event that ends at position {ends[at]} of "
+            f"the checksum of the {event_type_name(type_)} "
+            f"event that ends at position {ends[at]} of "
             f"{state.file} is wrong"
         )
 
     def _skip_stored_events(
-        self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes
+        self, offsets: IndexArray, stops: IndexArray, sizes: IndexArray, ends: IndexArray
     ) -> int:
         """Check and discard the events that the relay has already stored, and return how many there
         were.
@@ -150,14 +175,14 @@ class RunParser:
         state = self._state
         starts = ends - sizes
         count = int(np.searchsorted(starts, state.held_end))
-        types = state.buffer.bytes8[offsets[:count] + TYPE_AT]
+        types = state.buffer.bytes8[offsets[:count] + PACKET_TYPE_OFFSET]
         gtids: list[Run] = []
         if not state.resume.by_position:
             at = np.flatnonzero(CLASS_OF_TYPE[types] == EventClass.GTID)
             _, gtids = state.reader.gtids(
-                offsets[at] + EVENT_AT, stops[at], types[at], allow_anonymous=False
+                offsets[at] + PACKET_EVENT_OFFSET, stops[at], types[at], allow_anonymous=False
             )
-        state.held.check_events(types, starts[:count], ends[:count], gtids)
+        state.held.check_events_are_stored(types, starts[:count], ends[:count], gtids)
         state.held.compare(
             starts[:count],
             ends[:count],
@@ -173,27 +198,33 @@ class RunParser:
         """
         state = self._state
         if state.reader.crc_bytes:
-            return state.crc_before(stop)
-        return crc32(state.buffer.view[at + EVENT_AT : stop])
+            return state.stored_crc_of_event(stop)
+        return crc32(state.buffer.view[at + PACKET_EVENT_OFFSET : stop])
 
-    def _store(self, offsets: Indexes, stops: Indexes, ends: Indexes) -> None:
+    def _add_events_to_batch(
+        self, offsets: IndexArray, stops: IndexArray, ends: IndexArray
+    ) -> None:
         """Add a run of events to the batch."""
         state = self._state
         buffer = state.buffer
-        types = buffer.bytes8[offsets + TYPE_AT]
+        types = buffer.bytes8[offsets + PACKET_TYPE_OFFSET]
         codes = CLASS_OF_TYPE[types]
         gtids = np.flatnonzero(codes == EventClass.GTID)
         lengths, runs = state.reader.gtids(
-            offsets[gtids] + EVENT_AT,
+            offsets[gtids] + PACKET_EVENT_OFFSET,
             stops[gtids],
             types[gtids],
             allow_anonymous=not state.resume.gtid_mode,
         )
-        codes[gtids] = state.reader.gtid_classes(offsets[gtids] + EVENT_AT, types[gtids])
-        state.transactions.note_lengths(lengths, place=state.place())
+        codes[gtids] = state.reader.classify_gtid_events(
+            offsets[gtids] + PACKET_EVENT_OFFSET, types[gtids]
+        )
+        state.transactions.check_lengths_consistent(lengths, place=state.place())
         if not state.transactions.has_lengths:
             queries = np.flatnonzero(types == EventType.QUERY)
-            codes[queries] = state.reader.query_classes(offsets[queries] + EVENT_AT, stops[queries])
+            codes[queries] = state.reader.classify_query_events(
+                offsets[queries] + PACKET_EVENT_OFFSET, stops[queries]
+            )
         split = state.transactions.split(
             codes, ends, lengths, position=state.cursor, file=state.file
         )
@@ -221,7 +252,7 @@ class RunParser:
             crc_of=lambda event: self._event_crc(int(offsets[event]), int(stops[event])),
         )
         state.cursor = int(ends[-1])
-        self._add_times(offsets, split.visible)
+        self._record_event_times(offsets, split.visible)
         if split.visible is None:
             self._batches.mark_visible()
         elif split.visible:
@@ -232,13 +263,13 @@ class RunParser:
                 position=int(ends[split.visible - 1]),
             )
 
-    def _add_times(self, offsets: Indexes, visible: int | None) -> None:
-        times = self._state.buffer.unaligned("<u4")[offsets + EVENT_AT]
+    def _record_event_times(self, offsets: IndexArray, visible: int | None) -> None:
+        times = self._state.buffer.unaligned_int_view("<u4")[offsets + PACKET_EVENT_OFFSET]
         timed = np.flatnonzero(times)
         if not len(timed):
             return
         builder = self._batches.builder
-        builder.add_times(int(times[timed[0]]), int(times[timed[-1]]))
+        builder.add_event_times(int(times[timed[0]]), int(times[timed[-1]]))
         if visible and timed[0] < visible:
             seen = timed[np.searchsorted(timed, visible) - 1]
             builder.visible.last_time = int(times[seen])

@@ -15,13 +15,13 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import MalformedStreamError, SourceError
-from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, ReceiveBuffer
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX, ReceiveBuffer
 
-MARK: Final = 0xEF
-MARK_BYTES: Final = 2
-REQUEST: Final = bytes((0, MARK, 1))
+SEMI_SYNC_MAGIC: Final = 0xEF
+SEMI_SYNC_HEADER_BYTES: Final = 2
+ACK_REQUEST_PREFIX: Final = bytes((0, SEMI_SYNC_MAGIC, 1))
 """The bytes that precede each event for which the source waits. An event's data may contain the
 same bytes.
 """
@@ -34,27 +34,27 @@ PASSED_ON_FROM: Final = 256 << 10
 """A packet of this length is passed on before it is complete. Otherwise 16 MiB would have to be
 copied at once."""
 
-_MARK_AT: Final = PACKET_HEADER + 1  # The semi-sync magic byte follows the OK byte.
-_NEEDS_ACK_AT: Final = _MARK_AT + 1
+_MAGIC_BYTE_OFFSET: Final = PACKET_HEADER_BYTES + 1  # The semi-sync magic byte follows the OK byte.
+_NEEDS_ACK_OFFSET: Final = _MAGIC_BYTE_OFFSET + 1
 # This is the offset of the size field in the event's own header.
-_SIZE_AT: Final = PACKET_HEADER + 1 + MARK_BYTES + 9
+_EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + SEMI_SYNC_HEADER_BYTES + 9
 _LARGE_AVERAGE_BYTES: Final = 16 << 10
 """From this average packet size on, the bytes between two semi-sync headers are passed on piece by
 piece. For smaller packets a single copy of everything is faster.
 """
-_PACKET_BYTES_MIN: Final = _SIZE_AT + 4 - PACKET_HEADER
+_PACKET_BYTES_MIN: Final = _EVENT_SIZE_OFFSET + 4 - PACKET_HEADER_BYTES
 """The shortest packet that contains an event's size; no event is shorter."""
-_ACKNOWLEDGEMENT: Final = Struct("<IBQ")
+_ACK_PACKET_STRUCT: Final = Struct("<IBQ")
 """The layout of a semi-sync acknowledgement: the packet's length and sequence number (0), the magic
 byte, and the binlog position. The file name follows.
 """
 
 
-def acknowledgement(file_name: str, position: int) -> bytes:
+def build_ack_packet(file_name: str, position: int) -> bytes:
     """Build the packet that acknowledges everything up to this position of a source's file."""
     name = file_name.encode()
-    length = _ACKNOWLEDGEMENT.size - PACKET_HEADER + len(name)
-    return _ACKNOWLEDGEMENT.pack(length, MARK, position) + name
+    length = _ACK_PACKET_STRUCT.size - PACKET_HEADER_BYTES + len(name)
+    return _ACK_PACKET_STRUCT.pack(length, SEMI_SYNC_MAGIC, position) + name
 
 
 class PlainStream(Protocol):
@@ -90,7 +90,7 @@ class SemiSyncStream:
         self._buffer = ReceiveBuffer(
             bytes_usual=BUFFER_BYTES,
             bytes_max=BUFFER_BYTES,
-            prefix_bytes=MARK_BYTES,
+            prefix_bytes=SEMI_SYNC_HEADER_BYTES,
         )
         self._sent = 1  # This is the sequence number of the next packet that is passed on.
         self._large: _LargeEventSplitter | None = None
@@ -114,10 +114,10 @@ class SemiSyncStream:
         if self.is_active is None and not self._detect_semi_sync():
             return
         if not self.is_active:
-            self._hand_over()
+            self._forward_unchanged()
             return
         try:
-            self._convert()
+            self._strip_semi_sync_headers()
         except MalformedStreamError as error:
             self._plain.fail(error)
             self._buffer.base = self._buffer.end
@@ -128,15 +128,17 @@ class SemiSyncStream:
         early.
         """
         buffer = self._buffer
-        if len(buffer) <= _MARK_AT:
+        if len(buffer) <= _MAGIC_BYTE_OFFSET:
             return False
-        first = buffer.data[buffer.base + PACKET_HEADER]
+        first = buffer.data[buffer.base + PACKET_HEADER_BYTES]
         # A stream without headers starts with an artificial ROTATE at time 0. Errors have no
         # header.
-        self.is_active = first != 0 or buffer.data[buffer.base + _MARK_AT] == MARK
+        self.is_active = (
+            first != 0 or buffer.data[buffer.base + _MAGIC_BYTE_OFFSET] == SEMI_SYNC_MAGIC
+        )
         return True
 
-    def _hand_over(self) -> None:
+    def _forward_unchanged(self) -> None:
         buffer = self._buffer
         self._plain.receive(buffer.view[buffer.base : buffer.end])
         buffer.base = buffer.end
@@ -148,7 +150,7 @@ class SemiSyncStream:
         buffer = self._buffer
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
-    def pass_steady(self, next_number: int, packets: int, asked: int) -> None:
+    def advance_past_fast_path(self, next_number: int, packets: int, asked: int) -> None:
         """Advance the sequence numbers and counters past packets that the fast parser for small
         transactions (`steady_parser`) has handled instead of this stream.
         """
@@ -158,7 +160,7 @@ class SemiSyncStream:
 
     # -- packets ----------------------------------------------------------------------------
 
-    def _convert(self) -> None:
+    def _strip_semi_sync_headers(self) -> None:
         """Convert all complete packets, and the part of a large packet that has arrived."""
         if self._left and not self._continue_packet():
             return
@@ -167,57 +169,57 @@ class SemiSyncStream:
         if len(offsets):
             self._convert_packets(offsets, stop)
             buffer.base = stop
-        self._begin_incomplete()
+        self._begin_incomplete_packet()
 
-    def _convert_packets(self, offsets: Indexes, stop: int) -> None:
-        lengths = np.diff(offsets, append=stop) - PACKET_HEADER
+    def _convert_packets(self, offsets: IndexArray, stop: int) -> None:
+        lengths = np.diff(offsets, append=stop) - PACKET_HEADER_BYTES
         full = np.flatnonzero(lengths >= self._length_max)
         first = 0
         if self._large is not None:
-            first = self._large_packets(offsets, lengths, 0)
+            first = self._convert_large_event(offsets, lengths, 0)
         for at in full.tolist():
             if at < first:
                 continue
             self._run(offsets[first:at], int(offsets[at]))
-            first = self._large_packets(offsets, lengths, at)
+            first = self._convert_large_event(offsets, lengths, at)
         if first < len(offsets):
             self._run(offsets[first:], stop)
 
-    def _run(self, offsets: Indexes, stop: int) -> None:
+    def _run(self, offsets: IndexArray, stop: int) -> None:
         """Convert packets with one event each, the last of which ends at `stop`."""
         if not len(offsets):
             return
         bytes8 = self._buffer.bytes8
-        lengths = np.diff(offsets, append=stop) - PACKET_HEADER
-        is_event = bytes8[offsets + PACKET_HEADER] == 0
+        lengths = np.diff(offsets, append=stop) - PACKET_HEADER_BYTES
+        is_event = bytes8[offsets + PACKET_HEADER_BYTES] == 0
         marked = is_event & (lengths >= _PACKET_BYTES_MIN)
         # An ERR or EOF packet ends the stream and has no header.
-        wrong = is_event & ~(marked & (bytes8[offsets + _MARK_AT] == MARK))
-        requests = np.flatnonzero(marked & (bytes8[offsets + _NEEDS_ACK_AT] != 0))
-        numbers = self._numbers(len(offsets), requests)
+        wrong = is_event & ~(marked & (bytes8[offsets + _MAGIC_BYTE_OFFSET] == SEMI_SYNC_MAGIC))
+        requests = np.flatnonzero(marked & (bytes8[offsets + _NEEDS_ACK_OFFSET] != 0))
+        numbers = self._expected_sequence_numbers(len(offsets), requests)
         wrong |= bytes8[offsets + 3] != numbers
         if wrong.any():
             at = int(wrong.argmax())
             self._run(offsets[:at], int(offsets[at]))
-            self._refuse(int(offsets[at]), int(numbers[at]))
+            self._raise_malformed_packet(int(offsets[at]), int(numbers[at]))
         self.next_number = (int(numbers[-1]) + 1) & 0xFF
         if len(requests):
             self.next_number = (len(offsets) - int(requests[-1])) & 0xFF
-            self._note_asked(len(requests))
-        self._write_headers(offsets, lengths - MARK_BYTES * marked)
+            self._record_ack_requests(len(requests))
+        self._write_headers(offsets, lengths - SEMI_SYNC_HEADER_BYTES * marked)
         first = int(offsets[0])
         if stop - first >= _LARGE_AVERAGE_BYTES * len(offsets):
-            for mark in (offsets[marked] + _MARK_AT).tolist():
+            for mark in (offsets[marked] + _MAGIC_BYTE_OFFSET).tolist():
                 self._plain.receive(self._buffer.view[first:mark])
-                first = mark + MARK_BYTES
+                first = mark + SEMI_SYNC_HEADER_BYTES
             self._plain.receive(self._buffer.view[first:stop])
             return
         keep = np.ones(stop - first, dtype=np.bool_)
-        marks = offsets[marked] - first + _MARK_AT
+        marks = offsets[marked] - first + _MAGIC_BYTE_OFFSET
         keep[marks] = keep[marks + 1] = False
         self._plain.receive(bytes8[first:stop][keep].data)
 
-    def _numbers(self, count: int, requests: Indexes) -> Indexes:
+    def _expected_sequence_numbers(self, count: int, requests: IndexArray) -> IndexArray:
         """Return the expected sequence numbers, which restart at 1 after each acknowledgement
         request.
         """
@@ -230,7 +232,7 @@ class SemiSyncStream:
             numbers[behind] = places[behind] - requests[asked_before[behind] - 1]
         return numbers & 0xFF
 
-    def _write_headers(self, offsets: Indexes, lengths: Indexes) -> None:
+    def _write_headers(self, offsets: IndexArray, lengths: IndexArray) -> None:
         """Write the packets' new lengths and consecutive numbers."""
         bytes8 = self._buffer.bytes8
         for place in range(3):
@@ -238,7 +240,7 @@ class SemiSyncStream:
         bytes8[offsets + 3] = (np.arange(len(offsets)) + self._sent).astype(np.uint8)
         self._sent = (self._sent + len(offsets)) & 0xFF
 
-    def _refuse(self, at: int, number: int) -> None:
+    def _raise_malformed_packet(self, at: int, number: int) -> None:
         found = self._buffer.data[at + 3]
         if found != number:
             raise MalformedStreamError(
@@ -248,34 +250,34 @@ class SemiSyncStream:
             "an event has no semi-sync header, unlike the others of the stream"
         )
 
-    def _note_asked(self, count: int) -> None:
+    def _record_ack_requests(self, count: int) -> None:
         self.is_asked = True
         self.asked += count
 
     # -- large events -----------------------------------------------------------------------
 
-    def _large_packets(self, offsets: Indexes, lengths: Indexes, at: int) -> int:
+    def _convert_large_event(self, offsets: IndexArray, lengths: IndexArray, at: int) -> int:
         """Convert the complete packets of a large event from index `at` on; return the next
         index.
         """
         while at < len(offsets):
             start = self._begin_packet(int(offsets[at]), int(lengths[at]))
-            self._pass_on(self._buffer.view[start : start + self._left])
+            self._forward_large_event_part(self._buffer.view[start : start + self._left])
             at += 1
             if self._large is None:
                 break
         return at
 
-    def _begin_incomplete(self) -> None:
+    def _begin_incomplete_packet(self) -> None:
         """Start passing on the incomplete packet at the end of the buffer, if that packet is
         large.
         """
         buffer = self._buffer
         is_first = self._large is None
-        if len(buffer) < (_SIZE_AT + 4 if is_first else PACKET_HEADER):
+        if len(buffer) < (_EVENT_SIZE_OFFSET + 4 if is_first else PACKET_HEADER_BYTES):
             return
         length = int.from_bytes(buffer.view[buffer.base : buffer.base + 3], "little")
-        is_event = not is_first or buffer.data[buffer.base + PACKET_HEADER] == 0
+        is_event = not is_first or buffer.data[buffer.base + PACKET_HEADER_BYTES] == 0
         if length >= PASSED_ON_FROM and is_event:
             buffer.base = self._begin_packet(buffer.base, length)
             self._continue_packet()
@@ -286,7 +288,7 @@ class SemiSyncStream:
         """
         buffer = self._buffer
         stop = min(buffer.base + self._left, buffer.end)
-        self._pass_on(buffer.view[buffer.base : stop])
+        self._forward_large_event_part(buffer.view[buffer.base : stop])
         buffer.base = stop
         return not self._left
 
@@ -294,39 +296,46 @@ class SemiSyncStream:
         """Check the header of a large event's packet, and return where the event's bytes begin."""
         number = self._buffer.data[start + 3]
         if number != self.next_number:
-            self._refuse(start, self.next_number)
+            self._raise_malformed_packet(start, self.next_number)
         self.next_number = (self.next_number + 1) & 0xFF
-        at = start + PACKET_HEADER
+        at = start + PACKET_HEADER_BYTES
         if self._large is None:
-            self._large = self._begin_large(start)
-            at += 1 + MARK_BYTES
-        self._left = start + PACKET_HEADER + length - at
+            self._large = self._begin_large_event(start)
+            at += 1 + SEMI_SYNC_HEADER_BYTES
+        self._left = start + PACKET_HEADER_BYTES + length - at
         self._is_last = length < self._length_max
         return at
 
-    def _begin_large(self, start: int) -> "_LargeEventSplitter":
+    def _begin_large_event(self, start: int) -> "_LargeEventSplitter":
         data = self._buffer.data
-        if data[start + PACKET_HEADER] != 0 or data[start + _MARK_AT] != MARK:
-            self._refuse(start, data[start + 3])
-        size = int.from_bytes(self._buffer.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
-        needs_ack = data[start + _NEEDS_ACK_AT] != 0
+        if (
+            data[start + PACKET_HEADER_BYTES] != 0
+            or data[start + _MAGIC_BYTE_OFFSET] != SEMI_SYNC_MAGIC
+        ):
+            self._raise_malformed_packet(start, data[start + 3])
+        size = int.from_bytes(
+            self._buffer.view[start + _EVENT_SIZE_OFFSET : start + _EVENT_SIZE_OFFSET + 4], "little"
+        )
+        needs_ack = data[start + _NEEDS_ACK_OFFSET] != 0
         return _LargeEventSplitter(size=size, needs_ack=needs_ack, length_max=self._length_max)
 
-    def _pass_on(self, part: memoryview) -> None:
+    def _forward_large_event_part(self, part: memoryview) -> None:
         """Pass on the next bytes of a large event, split into packets without semi-sync headers."""
         large = self._large
         assert large is not None
         self._left -= len(part)
         is_last = self._is_last and not self._left
         for piece in large.split(part, is_last=is_last):
-            self._plain.receive(self._header(piece) if isinstance(piece, int) else piece)
+            self._plain.receive(
+                self._build_packet_header(piece) if isinstance(piece, int) else piece
+            )
         if is_last:
             self._large = None
             if large.needs_ack:
                 self.next_number = 1
-                self._note_asked(1)
+                self._record_ack_requests(1)
 
-    def _header(self, length: int) -> bytes:
+    def _build_packet_header(self, length: int) -> bytes:
         """Build the header of the next packet to pass on, and advance the sequence number."""
         number, self._sent = self._sent, (self._sent + 1) & 0xFF
         return length.to_bytes(3, "little") + bytes((number,))

@@ -16,65 +16,65 @@ from typing import Final
 from kingbus.binlog import mariadb
 from kingbus.binlog.batch import Run
 from kingbus.binlog.batch_cutter import BatchCutter, IngestedBatch
-from kingbus.binlog.boundary import CLASS_OF_TYPE, QUERY_HEAD, EventClass, classify_query
-from kingbus.binlog.checksum import RESIDUE
+from kingbus.binlog.boundary import CLASS_OF_TYPE, QUERY_PREFIX_BYTES, EventClass, classify_query
+from kingbus.binlog.checksum import CRC32_RESIDUE
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     GTID_BYTES_MIN,
-    GTID_TIMESTAMP,
     GTID_TIMESTAMP_BYTES,
-    GTID_UUID,
+    GTID_TIMESTAMP_OFFSET,
+    GTID_UUID_OFFSET,
     QUERY_POST_HEADER,
-    QUERY_SCHEMA_LENGTH,
-    QUERY_STATUS_LENGTH,
+    QUERY_SCHEMA_LENGTH_OFFSET,
+    QUERY_STATUS_LENGTH_OFFSET,
     Gtid,
 )
 from kingbus.binlog.gtid import GTID_NUMBER_MAX
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES
-from kingbus.binlog.mariadb_gtid import key_of
-from kingbus.binlog.packet_layout import EVENT_AT, U32
-from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
-from kingbus.binlog.semi_sync import MARK, MARK_BYTES, SemiSyncStream
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET, POSITION_MASK_32
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
+from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC, SemiSyncStream
 from kingbus.binlog.stream_state import StreamState
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import EventBatch
 
-STEADY_BYTES_MAX: Final = 48 << 10
+FAST_PATH_BYTES_MAX: Final = 48 << 10
 """The most bytes that the steady path parses at once. An event takes 1.5 us here; numpy takes 500
 us plus 0.7 us for each. So numpy wins from about 600 events on, which have 40 KiB or more. With its
 metadata the entry stays below the node's 64 KiB.
 """
 
-_head: Final = Struct("<IBIB4xIIH").unpack_from
+_unpack_event_headers: Final = Struct("<IBIB4xIIH").unpack_from
 """Unpacks a packet's length, sequence number and OK byte, and its event's time, type, size, end
 position and flags.
 """
-_marked_head: Final = Struct("<IB2xIB4xIIH").unpack_from
-_packet_header: Final = Struct("<IB").pack
-_mysql_gtid: Final = Struct("<16sQ").unpack_from
-_mariadb_gtid: Final = Struct(f"<{mariadb.GTID_SERVER}xI10xQIB").unpack_from
+_unpack_semi_sync_headers: Final = Struct("<IB2xIB4xIIH").unpack_from
+_pack_packet_header: Final = Struct("<IB").pack
+_unpack_mysql_gtid: Final = Struct("<16sQ").unpack_from
+_unpack_mariadb_gtid: Final = Struct(f"<{mariadb.GTID_SERVER_ID_OFFSET}xI10xQIB").unpack_from
 """Unpacks the server id, sequence number, domain and flags of a MariaDB GTID event."""
-_u32_at: Final = Struct("<I").unpack_from
+_unpack_u32: Final = Struct("<I").unpack_from
 
 # Keep these values as plain integers, because members of an enum are slow to look up.
-_GTID: Final = int(EventType.GTID)
-_ANONYMOUS: Final = int(EventType.ANONYMOUS_GTID)
-_TAGGED: Final = int(EventType.GTID_TAGGED)
-_MARIADB: Final = int(EventType.GTID_MARIADB)
-_QUERY: Final = int(EventType.QUERY)
-_BEGIN: Final = int(EventClass.BEGIN)
-_STATEMENT: Final = int(EventClass.STATEMENT)
-_ENDS: Final = frozenset((int(EventClass.END), int(EventClass.END_XA)))
-_CLASS_WITHIN: Final = bytes(
-    code if code in {EventClass.PRE_STATEMENT, _STATEMENT, *_ENDS} else 0
+_GTID_EVENT_TYPE: Final = int(EventType.GTID)
+_ANONYMOUS_GTID_EVENT_TYPE: Final = int(EventType.ANONYMOUS_GTID)
+_TAGGED_GTID_EVENT_TYPE: Final = int(EventType.GTID_TAGGED)
+_MARIADB_GTID_EVENT_TYPE: Final = int(EventType.GTID_MARIADB)
+_QUERY_EVENT_TYPE: Final = int(EventType.QUERY)
+_BEGIN_CLASS: Final = int(EventClass.BEGIN)
+_STATEMENT_CLASS: Final = int(EventClass.STATEMENT)
+_END_CLASSES: Final = frozenset((int(EventClass.END), int(EventClass.END_XA)))
+_CLASS_INSIDE_TRANSACTION: Final = bytes(
+    code if code in {EventClass.PRE_STATEMENT, _STATEMENT_CLASS, *_END_CLASSES} else 0
     for code in CLASS_OF_TYPE.tolist()
 )
 """For each event type, its `EventClass` if such an event is usual inside a transaction, and
 otherwise 0.
 """
-_LENGTH_AT: Final = GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES
-_SINGLE_STATEMENT_FLAGS: Final = mariadb.STANDALONE | mariadb.COMPLETED_XA
+_TRANSACTION_LENGTH_OFFSET: Final = GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES
+_SINGLE_STATEMENT_FLAGS: Final = mariadb.FLAG_STANDALONE | mariadb.FLAG_COMPLETED_XA
 
 
 @dataclass(slots=True, kw_only=True)
@@ -89,7 +89,9 @@ class SteadyBatch(IngestedBatch):
     """Whether the source has asked for an acknowledgement."""
 
 
-INCOMPLETE: Final = SteadyBatch(meta=EventBatch(), packets=b"", events=0, used=0, is_awaited=False)
+INCOMPLETE_TRANSACTION: Final = SteadyBatch(
+    meta=EventBatch(), packets=b"", events=0, used=0, is_awaited=False
+)
 """The result that means that nothing is unusual so far, but the first transaction has not arrived
 completely.
 """
@@ -101,7 +103,7 @@ class SteadyParser:
     def __init__(self, state: StreamState, batches: BatchCutter, *, batch_bytes: int) -> None:
         self._state = state
         self._batches = batches
-        self._bytes_max = min(STEADY_BYTES_MAX, batch_bytes)
+        self._bytes_max = min(FAST_PATH_BYTES_MAX, batch_bytes)
 
     def is_ready(self, semi_sync: SemiSyncStream | None) -> bool:
         """Return whether this fast parser may take the next bytes: the general parser has nothing
@@ -134,9 +136,13 @@ class SteadyParser:
         ):
             return None
         number = state.sequence
-        head, event_at, came = _head, EVENT_AT, number
+        head, event_at, came = _unpack_event_headers, PACKET_EVENT_OFFSET, number
         if marked is not None:
-            head, event_at, came = _marked_head, EVENT_AT + MARK_BYTES, marked.next_number
+            head, event_at, came = (
+                _unpack_semi_sync_headers,
+                PACKET_EVENT_OFFSET + SEMI_SYNC_HEADER_BYTES,
+                marked.next_number,
+            )
         crc_bytes, length_max = state.reader.crc_bytes, state.packet_length_max
         is_numbered, is_mariadb = state.is_numbered, state.is_mariadb
         has_lengths = state.transactions.has_lengths
@@ -155,7 +161,7 @@ class SteadyParser:
         while at <= last_head:
             word, ok, time, kind, size, said_end, flags = head(data, at)
             length = word & PACKET_LENGTH_MAX
-            behind = at + PACKET_HEADER + length
+            behind = at + PACKET_HEADER_BYTES + length
             end += size
             if (
                 ok
@@ -166,14 +172,14 @@ class SteadyParser:
             ):
                 return None
             if said_end:
-                if said_end != end & U32:
+                if said_end != end & POSITION_MASK_32:
                     return None
             elif not is_mariadb or flags & FLAG_ARTIFICIAL:
                 return None
             if behind > stop:
                 break
             event = data[at + event_at : behind]
-            if crc_bytes and crc32(event) != RESIDUE:
+            if crc_bytes and crc32(event) != CRC32_RESIDUE:
                 return None
 
             body_end = size - crc_bytes
@@ -181,14 +187,14 @@ class SteadyParser:
                 start, first_event, first_packet = end - size, event, events
                 tag, said_length, is_begun, is_open = "", 0, False, True
                 if is_mariadb:
-                    if kind != _MARIADB or body_end < mariadb.GTID_BYTES_MIN:
+                    if kind != _MARIADB_GTID_EVENT_TYPE or body_end < mariadb.GTID_BYTES_MIN:
                         return None
-                    server, gtid, domain, gtid_flags = _mariadb_gtid(event)
+                    server, gtid, domain, gtid_flags = _unpack_mariadb_gtid(event)
                     uuid, is_begun = (
-                        key_of(domain, server),
+                        make_domain_server_key(domain, server),
                         not gtid_flags & _SINGLE_STATEMENT_FLAGS,
                     )
-                elif kind == _TAGGED:
+                elif kind == _TAGGED_GTID_EVENT_TYPE:
                     try:
                         found = Gtid.decode(event, crc_bytes=crc_bytes)
                     except MalformedEventError:
@@ -198,29 +204,31 @@ class SteadyParser:
                 else:
                     if body_end < GTID_BYTES_MIN:
                         return None
-                    if kind == _GTID:
-                        uuid, gtid = _mysql_gtid(event, GTID_UUID)
-                    elif kind == _ANONYMOUS and not state.resume.gtid_mode:
+                    if kind == _GTID_EVENT_TYPE:
+                        uuid, gtid = _unpack_mysql_gtid(event, GTID_UUID_OFFSET)
+                    elif kind == _ANONYMOUS_GTID_EVENT_TYPE and not state.resume.gtid_mode:
                         uuid, gtid = b"", runs[-1].last + 1 if runs and not runs[-1].uuid else 1
                     else:
                         return None
-                    if body_end > _LENGTH_AT:
-                        said_length = _transaction_length(event, body_end)
+                    if body_end > _TRANSACTION_LENGTH_OFFSET:
+                        said_length = _read_transaction_length(event, body_end)
                 if (
                     not 0 < gtid <= GTID_NUMBER_MAX
-                    or not 0 <= said_length < STEADY_BYTES_MAX
+                    or not 0 <= said_length < FAST_PATH_BYTES_MAX
                     or (said_length > 0) != has_lengths
                 ):
                     return None
                 until = start + said_length
-            elif not (code := _CLASS_WITHIN[kind]):
+            elif not (code := _CLASS_INSIDE_TRANSACTION[kind]):
                 return None
             elif not has_lengths:
-                if kind == _QUERY and not (code := _query_class(event, body_end)):
+                if kind == _QUERY_EVENT_TYPE and not (
+                    code := _classify_query_event(event, body_end)
+                ):
                     return None
-                if code == _BEGIN:
+                if code == _BEGIN_CLASS:
                     is_begun = True
-                elif code in _ENDS or (code == _STATEMENT and not is_begun):
+                elif code in _END_CLASSES or (code == _STATEMENT_CLASS and not is_begun):
                     is_open = False
             if has_lengths:
                 if end > until:
@@ -229,14 +237,14 @@ class SteadyParser:
 
             came = (came + 1) & 0xFF
             if marked is not None:
-                if data[at + EVENT_AT] != MARK:
+                if data[at + PACKET_EVENT_OFFSET] != SEMI_SYNC_MAGIC:
                     return None
-                if data[at + EVENT_AT + 1]:
+                if data[at + PACKET_EVENT_OFFSET + 1]:
                     came, asked = 1, asked + 1
-                packets += _packet_header(size + 1 | (number + events & 0xFF) << 24, 0)
+                packets += _pack_packet_header(size + 1 | (number + events & 0xFF) << 24, 0)
                 packets += event
             offsets += (stored,)
-            stored += EVENT_AT + size
+            stored += PACKET_EVENT_OFFSET + size
             events += 1
             if time:
                 first_time, last_time = first_time or time, time
@@ -257,8 +265,8 @@ class SteadyParser:
         if stop > unasked_bytes_max and not asked:
             return None
         if whole is None:
-            return INCOMPLETE
-        if not state.transactions.count_steady(runs, is_mariadb=is_mariadb):
+            return INCOMPLETE_TRANSACTION
+        if not state.transactions.try_add_to_executed(runs, is_mariadb=is_mariadb):
             return None
         # All checks have passed, so the code below updates the stream's state and rejects nothing.
         at, stored, events, came, asked, first_time, last_time = whole[0]
@@ -277,8 +285,8 @@ class SteadyParser:
         last = meta.last_transaction
         last.start_position, last.end_position = start, end
         if crc_bytes:
-            last.first_event_crc = _u32_at(first_event, -crc_bytes)[0]
-            last.last_event_crc = _u32_at(event, -crc_bytes)[0]
+            last.first_event_crc = _unpack_u32(first_event, -crc_bytes)[0]
+            last.last_event_crc = _unpack_u32(event, -crc_bytes)[0]
         else:
             last.first_event_crc, last.last_event_crc = crc32(first_event), crc32(event)
         state.sequence = (number + events) & 0xFF
@@ -286,7 +294,7 @@ class SteadyParser:
         state.open_transaction_bytes = 0
         self._batches.number(meta, stored, events)
         if marked is not None:
-            marked.pass_steady(came, events, asked)
+            marked.advance_past_fast_path(came, events, asked)
         return SteadyBatch(
             meta=meta,
             packets=data[:at] if marked is None else bytes(packets[:stored]),
@@ -296,9 +304,11 @@ class SteadyParser:
         )
 
 
-def _transaction_length(event: bytes, stop: int) -> int:
+def _read_transaction_length(event: bytes, stop: int) -> int:
     """Return the transaction length in a GTID event that has one, or -1 for an unusual encoding."""
-    at = _LENGTH_AT + GTID_TIMESTAMP_BYTES * (event[_LENGTH_AT - 1] >> 7)
+    at = _TRANSACTION_LENGTH_OFFSET + GTID_TIMESTAMP_BYTES * (
+        event[_TRANSACTION_LENGTH_OFFSET - 1] >> 7
+    )
     if at >= stop:
         return -1
     if event[at] < 0xFB:
@@ -306,12 +316,12 @@ def _transaction_length(event: bytes, stop: int) -> int:
     return event[at + 1] | event[at + 2] << 8 if event[at] == 0xFC and at + 2 < stop else -1
 
 
-def _query_class(event: bytes, stop: int) -> int:
+def _classify_query_event(event: bytes, stop: int) -> int:
     """Return the class of a QUERY event by its statement, or 0 if the event is malformed."""
     if stop <= QUERY_POST_HEADER:
         return 0
-    at = QUERY_POST_HEADER + 1 + event[QUERY_SCHEMA_LENGTH]
-    at += event[QUERY_STATUS_LENGTH] | event[QUERY_STATUS_LENGTH + 1] << 8
+    at = QUERY_POST_HEADER + 1 + event[QUERY_SCHEMA_LENGTH_OFFSET]
+    at += event[QUERY_STATUS_LENGTH_OFFSET] | event[QUERY_STATUS_LENGTH_OFFSET + 1] << 8
     if at > stop:
         return 0
-    return classify_query(event[at:stop][:QUERY_HEAD])
+    return classify_query(event[at:stop][:QUERY_PREFIX_BYTES])

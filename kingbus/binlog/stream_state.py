@@ -3,16 +3,16 @@
 The fields are plain attributes, because a method call per access would slow down every batch.
 """
 
-from kingbus.binlog.checksum import CRC_BYTES, is_intact
+from kingbus.binlog.checksum import CRC_BYTES, has_valid_crc
 from kingbus.binlog.errors import ChecksumMismatchError
 from kingbus.binlog.event_reader import EventReader
-from kingbus.binlog.event_types import name_of
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.event_types import event_type_name
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.large_event import LargeEvent
-from kingbus.binlog.mariadb_domains import Domains
+from kingbus.binlog.mariadb_domains import DomainTracker
 from kingbus.binlog.receive_buffer import ReceiveBuffer
 from kingbus.binlog.resume import ResumePoint, StoredPartChecker
-from kingbus.binlog.transactions import Transactions
+from kingbus.binlog.transactions import TransactionTracker
 
 
 class StreamState:
@@ -37,8 +37,10 @@ class StreamState:
         self.is_numbered = is_numbered
         self.reader = EventReader(buffer, crc_bytes=CRC_BYTES if first_rotate_has_crc else 0)
         self.held = StoredPartChecker(resume)
-        self.domains = Domains(resume)
-        self.transactions = Transactions(resume.executed, self.domains, gtid_mode=resume.gtid_mode)
+        self.domains = DomainTracker(resume)
+        self.transactions = TransactionTracker(
+            resume.executed, self.domains, gtid_mode=resume.gtid_mode
+        )
 
         self.sequence = 1
         """The expected sequence number of the source's next packet. It starts at 1, because the
@@ -54,7 +56,7 @@ class StreamState:
         self.expects_previous_gtids = False
         self.cursor = 0
         """The position of the next event in the file."""
-        self.held_end = FIRST_POSITION
+        self.held_end = FIRST_EVENT_POSITION
         """The position up to which the relay had already stored the current file. Earlier events
         are checked, not stored.
         """
@@ -76,11 +78,11 @@ class StreamState:
         """Raise ChecksumMismatchError if checksums are verified and the event's checksum is
         wrong.
         """
-        if self.verify_checksums and self.reader.crc_bytes and not is_intact(event):
+        if self.verify_checksums and self.reader.crc_bytes and not has_valid_crc(event):
             raise ChecksumMismatchError(
-                f"the checksum of a {name_of(type_)} event is wrong, {self.place()}"
+                f"the checksum of a {event_type_name(type_)} event is wrong, {self.place()}"
             )
 
-    def crc_before(self, stop: int) -> int:
+    def stored_crc_of_event(self, stop: int) -> int:
         """Return the checksum of the event that ends at the buffer offset `stop`."""
         return int.from_bytes(self.buffer.view[stop - CRC_BYTES : stop], "little")

@@ -12,15 +12,15 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.events import TABLE_ID_BYTES
 from kingbus.binlog.header import HEADER_BYTES, BytesLike
 
-BODY_AT: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
+ROW_EVENT_BODY_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
 """Where a TABLE_MAP or row event continues after the table's number and the flags."""
 
 UNPACKED_BYTES_MAX: Final = 32 << 20
 """The most bytes of one event that a search decompresses."""
 
-TRUNCATED: Final = "the event is shorter than its content"
+TRUNCATED_EVENT_MESSAGE: Final = "the event is shorter than its content"
 
-METADATA_BYTES: Final = {
+COLUMN_METADATA_BYTES: Final = {
     # These types have one byte of metadata: FLOAT, DOUBLE, TIMESTAMP2, DATETIME2, TIME2, MariaDB's
     # compressed BLOB, VECTOR, JSON, the four sizes of BLOB, and GEOMETRY.
     **dict.fromkeys((4, 5, 17, 18, 19, 140, 242, 245, 249, 250, 251, 252, 255), 1),
@@ -49,7 +49,7 @@ class TableMap(NamedTuple):
     @classmethod
     def decode(cls, event: bytes) -> "TableMap":
         """Decode a TABLE_MAP event up to its columns' metadata. Raises MalformedEventError."""
-        schema, name, at = table_names(event)
+        schema, name, at = read_schema_and_table(event)
         count, types_at = packed(event, at)
         size, metadata_at = packed(event, types_at + count)
         types = event[types_at : types_at + count]
@@ -59,23 +59,23 @@ class TableMap(NamedTuple):
         """Yield the type of each column, with its metadata as a little-endian number."""
         at = self.metadata_at
         for type_ in self.types:
-            end = at + METADATA_BYTES.get(type_, 0)
+            end = at + COLUMN_METADATA_BYTES.get(type_, 0)
             yield type_, int.from_bytes(self.event[at:end], "little")
             at = end
 
 
-def table_names(event: BytesLike) -> tuple[bytes, bytes, int]:
+def read_schema_and_table(event: BytesLike) -> tuple[bytes, bytes, int]:
     """Return the schema and table of a TABLE_MAP event, and the offset after them.
 
     Raises MalformedEventError.
     """
     try:
-        schema_end = BODY_AT + 1 + event[BODY_AT]
+        schema_end = ROW_EVENT_BODY_OFFSET + 1 + event[ROW_EVENT_BODY_OFFSET]
         # Skip the NUL byte that follows the schema name.
         name_end = schema_end + 2 + event[schema_end + 1]
     except IndexError:
-        raise MalformedEventError(TRUNCATED) from None
-    schema, name = event[BODY_AT + 1 : schema_end], event[schema_end + 2 : name_end]
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE) from None
+    schema, name = event[ROW_EVENT_BODY_OFFSET + 1 : schema_end], event[schema_end + 2 : name_end]
     return bytes(schema), bytes(name), name_end + 1
 
 
@@ -85,7 +85,7 @@ def packed(data: BytesLike, at: int) -> tuple[int, int]:
     Raises MalformedEventError if `at` is past the end of the data.
     """
     if at >= len(data):
-        raise MalformedEventError(TRUNCATED)
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     first = data[at]
     if first < 0xFB:
         return first, at + 1
@@ -93,7 +93,7 @@ def packed(data: BytesLike, at: int) -> tuple[int, int]:
     return int.from_bytes(data[at + 1 : at + 1 + size], "little"), at + 1 + size
 
 
-def uncompressed(
+def decompress_mariadb_data(
     data: bytes, at: int, *, bytes_max: int, head: int | None = None, strict: bool = False
 ) -> bytes:
     """Decompress the rows or the statement at `at`, written with MariaDB's `log_bin_compress`.
@@ -103,10 +103,10 @@ def uncompressed(
     MalformedEventError, also for more than `bytes_max` bytes.
     """
     if at >= len(data):
-        raise MalformedEventError(TRUNCATED)
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     begin = at + 1 + (data[at] & 7)
     if strict and begin > len(data):
-        raise MalformedEventError(TRUNCATED)
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     size = int.from_bytes(data[at + 1 : begin])
     size = size if head is None else min(size, head)
     if size > bytes_max:

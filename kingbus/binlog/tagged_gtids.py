@@ -11,24 +11,24 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, TAG_LENGTH_MAX
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.binlog.receive_buffer import ReceiveBuffer
 
-Words = NDArray[np.uint64]
+Uint64Array = NDArray[np.uint64]
 
-TAG_WORDS: Final = TAG_LENGTH_MAX // 8
-_FIELDS_MAX: Final = 32
+TAG_LENGTH_IN_WORDS: Final = TAG_LENGTH_MAX // 8
+_EVENT_FIELDS_MAX: Final = 32
 """The most fields that are read of one event; current servers write nine."""
 
 # For each possible first byte of a variable-length integer: how many bytes follow it (its trailing
 # 1 bits), and which bits belong to the integer if it fits in eight bytes.
-_EXTRA_BYTES: Final = np.array(
+_VARINT_EXTRA_BYTES: Final = np.array(
     [((~first & (first + 1)).bit_length() - 1) for first in range(256)], dtype=np.int64
 )
-_BITS: Final = np.array(
-    [(1 << (8 * min(more + 1, 8))) - 1 for more in _EXTRA_BYTES.tolist()], dtype=np.uint64
+_VARINT_BIT_MASKS: Final = np.array(
+    [(1 << (8 * min(more + 1, 8))) - 1 for more in _VARINT_EXTRA_BYTES.tolist()], dtype=np.uint64
 )
 _BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
 """The mask for the first n bytes of a word."""
@@ -38,46 +38,48 @@ _BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dt
 class TaggedGtids:
     """The fields of many tagged GTID events, one row per event. Uuids and tags are 64-bit words."""
 
-    uuids: Words
-    tags: Words
-    tag_lengths: Indexes
-    numbers: Words
-    lengths: Words
+    uuids: Uint64Array
+    tags: Uint64Array
+    tag_lengths: IndexArray
+    numbers: Uint64Array
+    lengths: Uint64Array
 
 
 class _FieldReader:
     """Reads the same field of all events, each at its own offset."""
 
-    def __init__(self, buffer: ReceiveBuffer, at: Indexes) -> None:
+    def __init__(self, buffer: ReceiveBuffer, at: IndexArray) -> None:
         self.at = at
         self._bytes8 = buffer.bytes8
-        self._words = buffer.unaligned("<u8")
+        self._words = buffer.unaligned_int_view("<u8")
         self._last = len(self._words) - 2
 
-    def unsigned(self) -> Words:
+    def unsigned(self) -> Uint64Array:
         at = np.minimum(self.at, self._last)
         first = self._bytes8[at]
-        more = _EXTRA_BYTES[first]
-        short = (self._words[at] & _BITS[first]) >> (more + 1).astype(np.uint64)
+        more = _VARINT_EXTRA_BYTES[first]
+        short = (self._words[at] & _VARINT_BIT_MASKS[first]) >> (more + 1).astype(np.uint64)
         self.at = self.at + 1 + more
         return np.where(more == 8, self._words[at + 1], short)
 
-    def uuids(self) -> Words:
+    def uuids(self) -> Uint64Array:
         each = np.empty((len(self.at), 16), dtype=np.uint8)
         for place in range(16):
             each[:, place] = self.unsigned().astype(np.uint8)
         return each.view("<u8")
 
-    def tags(self, lengths: Indexes) -> Words:
-        words = np.empty((len(self.at), TAG_WORDS), dtype=np.uint64)
-        for word in range(TAG_WORDS):
+    def tags(self, lengths: IndexArray) -> Uint64Array:
+        words = np.empty((len(self.at), TAG_LENGTH_IN_WORDS), dtype=np.uint64)
+        for word in range(TAG_LENGTH_IN_WORDS):
             at = np.minimum(self.at + 8 * word, self._last)
             words[:, word] = self._words[at] & _BYTE_MASKS[np.clip(lengths - 8 * word, 0, 8)]
         self.at = self.at + lengths
         return words
 
 
-def read_tagged(buffer: ReceiveBuffer, places: Indexes, stops: Indexes) -> TaggedGtids | None:
+def decode_tagged_gtids(
+    buffer: ReceiveBuffer, places: IndexArray, stops: IndexArray
+) -> TaggedGtids | None:
     """Decode the tagged GTID events at `places`. Return None if they must be decoded one by one.
 
     `stops` are the offsets at which the events end, without their checksums.
@@ -88,10 +90,13 @@ def read_tagged(buffer: ReceiveBuffer, places: Indexes, stops: Indexes) -> Tagge
     reader.unsigned()  # Skip the size of the event body.
     reader.unsigned()  # Skip the id of the last field that readers must understand.
     count = len(places)
-    uuids, tags = np.zeros((0, 2), dtype=np.uint64), np.zeros((count, TAG_WORDS), dtype=np.uint64)
+    uuids, tags = (
+        np.zeros((0, 2), dtype=np.uint64),
+        np.zeros((count, TAG_LENGTH_IN_WORDS), dtype=np.uint64),
+    )
     tag_lengths = np.zeros(count, dtype=np.int64)
     numbers = lengths = np.zeros(count, dtype=np.uint64)
-    for _ in range(_FIELDS_MAX):
+    for _ in range(_EVENT_FIELDS_MAX):
         if (reader.at >= stops).all():
             break
         fields = reader.unsigned()

@@ -12,30 +12,30 @@ import numpy as np
 from kingbus.binlog import boundary
 from kingbus.binlog.batch import BatchBuilder, Run
 from kingbus.binlog.boundary import (
-    Codes,
-    Indexes,
+    EventCodeArray,
+    IndexArray,
     OpenTransaction,
     OutsideTransactionError,
-    Phase,
-    Split,
+    TransactionBoundaries,
+    TransactionPhase,
 )
 from kingbus.binlog.errors import AnonymousTransactionError, InconsistentTransactionError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_domains import Domains
+from kingbus.binlog.mariadb_domains import DomainTracker
 from kingbus.pb.command_pb2 import LastTransaction
 
-_NO_EVENTS: Indexes = np.zeros(0, dtype=np.int64)
+_NO_EVENTS: IndexArray = np.zeros(0, dtype=np.int64)
 
 
 @dataclass(slots=True, kw_only=True)
-class _Start:
+class _TransactionStart:
     """The start of a transaction: its position, and the CRC of its first event."""
 
     position: int
     crc: int
 
 
-class Transactions:
+class TransactionTracker:
     """Tracks the open transaction of a source's stream, and adds finished transactions to the
     executed GTID set.
     """
@@ -50,12 +50,12 @@ class Transactions:
         "open",
     )
 
-    def __init__(self, executed: GtidSet, domains: Domains, *, gtid_mode: bool) -> None:
+    def __init__(self, executed: GtidSet, domains: DomainTracker, *, gtid_mode: bool) -> None:
         self._executed = executed
         self._gtid_mode = gtid_mode
         self._domains = domains
         self.open: OpenTransaction | None = None
-        self._open_start = _Start(position=0, crc=0)
+        self._open_start = _TransactionStart(position=0, crc=0)
         # This is the GTID of the open transaction, if that began in an earlier batch of events.
         self._open_run: Run | None = None
         self.has_lengths: bool | None = None
@@ -70,7 +70,7 @@ class Transactions:
         assert self.open is None
         self.has_lengths = None
 
-    def note_lengths(self, lengths: Indexes, *, place: str) -> None:
+    def check_lengths_consistent(self, lengths: IndexArray, *, place: str) -> None:
         """Check that either all GTID events of a file contain lengths, or none.
 
         Raises InconsistentTransactionError.
@@ -85,8 +85,14 @@ class Transactions:
             )
 
     def split(
-        self, codes: Codes, ends: Indexes, lengths: Indexes, *, position: int, file: str
-    ) -> Split:
+        self,
+        codes: EventCodeArray,
+        ends: IndexArray,
+        lengths: IndexArray,
+        *,
+        position: int,
+        file: str,
+    ) -> TransactionBoundaries:
         """Find where transactions start and end in a run of events, without changing any state.
 
         Raises AnonymousTransactionError and InconsistentTransactionError.
@@ -117,9 +123,9 @@ class Transactions:
     def add(
         self,
         builder: BatchBuilder,
-        split: Split,
+        split: TransactionBoundaries,
         runs: list[Run],
-        ends: Indexes,
+        ends: IndexArray,
         *,
         first_packet: int,
         position: int,
@@ -135,21 +141,25 @@ class Transactions:
         closed = len(split.stops)
         builder.closed += closed
 
-        def start_of(transaction: int) -> _Start:
+        def start_of(transaction: int) -> _TransactionStart:
             event = int(split.starts[transaction])
-            return _Start(position=int(ends[event - 1]) if event else position, crc=crc_of(event))
+            return _TransactionStart(
+                position=int(ends[event - 1]) if event else position, crc=crc_of(event)
+            )
 
         if closed:
             start, final = start_of(closed - 1), int(split.stops[-1]) - 1
         if final >= 0:
-            builder.last_transaction = _last_transaction(start, int(ends[final]), crc_of(final))
+            builder.last_transaction = _build_last_transaction(
+                start, int(ends[final]), crc_of(final)
+            )
         if len(split.starts) > closed:
             self._open_start = start_of(closed)
         self.open = split.open
 
-    def begin_large(
+    def begin_large_event(
         self, builder: BatchBuilder, code: int, *, position: int, end: int, file: str
-    ) -> Split:
+    ) -> TransactionBoundaries:
         """Record the start of a multi-packet event, before its first packet is added to the batch.
 
         Raises the errors of `split`.
@@ -158,19 +168,21 @@ class Transactions:
         split = self.split(codes, np.array([end]), _NO_EVENTS, position=position, file=file)
         if len(split.starts):
             # A large event can start a transaction only in a stream without GTID events.
-            self.open = OpenTransaction(phase=Phase.BEFORE_STATEMENT)
-            self._open_start = _Start(position=position, crc=0)
+            self.open = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)
+            self._open_start = _TransactionStart(position=position, crc=0)
             run = Run(uuid=b"", tag="", first=1, last=1)
             builder.add_transactions(np.array([builder.packets]), [run])
         return split
 
-    def end_large(self, builder: BatchBuilder, split: Split, *, end: int, crc: int) -> None:
+    def end_large_event(
+        self, builder: BatchBuilder, split: TransactionBoundaries, *, end: int, crc: int
+    ) -> None:
         """Record that a multi-packet event is complete."""
         if len(split.starts):
             self._open_start.crc = crc
         if len(split.stops) or split.carried_stop >= 0:
             builder.close_open_transaction()
-            builder.last_transaction = _last_transaction(self._open_start, end, crc)
+            builder.last_transaction = _build_last_transaction(self._open_start, end, crc)
         self.open = split.open
 
     def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> bool:
@@ -180,11 +192,11 @@ class Transactions:
         ends inside a transaction. Raises InconsistentTransactionError, also if a transaction is
         repeated.
         """
-        ended = builder.closed_runs()
+        ended = builder.completed_gtid_ranges()
         if builder.closes_transaction and self._open_run is not None:
             ended = [self._open_run, *ended]
         if goes_on and builder.started > builder.closed:
-            self._open_run = builder.open_run()
+            self._open_run = builder.unfinished_gtid_range()
         falls = self._domains.take(ended, place=place)
         for run in ended:
             if not run.uuid:
@@ -197,7 +209,7 @@ class Transactions:
             self._executed.add(run.uuid, run.tag, run.first, run.last)
         return falls
 
-    def count_steady(self, runs: list[Run], *, is_mariadb: bool) -> bool:
+    def try_add_to_executed(self, runs: list[Run], *, is_mariadb: bool) -> bool:
         """Add complete transactions to the executed GTID set, for the fast parser of small
         transactions.
 
@@ -208,13 +220,13 @@ class Transactions:
         if (
             is_alone
             and not is_mariadb
-            and executed.add_next(run.uuid, run.tag, run.first, run.last)
+            and executed.add_if_consecutive(run.uuid, run.tag, run.first, run.last)
         ):
             return True
         for run in runs:
             if run.uuid and executed.overlaps_run(run.uuid, run.tag, run.first, run.last):
                 return False
-        if not is_alone and _overlap(runs):
+        if not is_alone and _has_duplicate_gtids(runs):
             return False
         if is_mariadb and not self._domains.take_steady(runs):
             return False
@@ -224,13 +236,13 @@ class Transactions:
         return True
 
 
-def _overlap(runs: list[Run]) -> bool:
+def _has_duplicate_gtids(runs: list[Run]) -> bool:
     """Return whether any GTID is in two of the runs."""
     ordered = sorted([(run.uuid, run.tag, run.first, run.last) for run in runs if run.uuid])
     return any(one[:2] == two[:2] and one[3] >= two[2] for one, two in pairwise(ordered))
 
 
-def _last_transaction(start: _Start, end: int, crc: int) -> LastTransaction:
+def _build_last_transaction(start: _TransactionStart, end: int, crc: int) -> LastTransaction:
     return LastTransaction(
         start_position=start.position,
         end_position=end,

@@ -8,9 +8,9 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import show_json, show_table
-from kingbus.problems import CHANGE_STARTED
+from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
-_COLUMNS = {
+_AUDIT_TABLE_COLUMNS = {
     "time": "TIME",
     "who": "WHO",
     "address": "FROM",
@@ -37,13 +37,16 @@ def audit(
     if as_json:
         show_json(lines)
         return
-    show_table([{**line, "result": _result(line["refusal"])} for line in lines], _COLUMNS)
+    show_table(
+        [{**line, "result": _format_result_column(line["refusal"])} for line in lines],
+        _AUDIT_TABLE_COLUMNS,
+    )
 
 
-def _result(refusal: str) -> str:
+def _format_result_column(refusal: str) -> str:
     """Format the RESULT column. A refusal gets the prefix "failed", because a reason such as "n3
     was removed from the cluster" could be read as a success.
     """
     if not refusal:
         return "done"
-    return refusal if refusal == CHANGE_STARTED else f"failed: {refusal}"
+    return refusal if refusal == SELF_REMOVAL_AUDIT_TEXT else f"failed: {refusal}"

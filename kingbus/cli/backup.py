@@ -15,18 +15,25 @@ backup_group = typer.Typer(
     name="backup", help="Backups for which the archive keeps files.", no_args_is_help=True
 )
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Up to 64 characters without spaces.")]
+BackupNameArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="Up to 64 characters without spaces.")
+]
 
-_COLUMNS = {"name": "BACKUP", "time": "NOTED", "complete": "COMPLETE", "gtids": "GTIDS"}
+_BACKUP_TABLE_COLUMNS = {
+    "name": "BACKUP",
+    "time": "NOTED",
+    "complete": "COMPLETE",
+    "gtids": "GTIDS",
+}
 
 
-def _show(backups: list[BackupData], *, as_json: bool) -> None:
-    show_json(backups) if as_json else show_table(backups, _COLUMNS)
+def _print_backups(backups: list[BackupData], *, as_json: bool) -> None:
+    show_json(backups) if as_json else show_table(backups, _BACKUP_TABLE_COLUMNS)
 
 
 @backup_group.command()
 def note(
-    name: Name,
+    name: BackupNameArgument,
     gtids: Annotated[
         str, typer.Option("--gtids", metavar="SET", help="The GTID set that the backup contains.")
     ] = "",
@@ -46,16 +53,16 @@ def note(
     """
     if bool(gtids) == (backup is not None):
         raise UsageError("give one of --gtids and --backup")
-    gtids = gtids or _gtids_of(backup)
+    gtids = gtids or _read_backup_gtids(backup)
     with client(admin, token_file) as api:
         backups = api.post_backups({"name": name, "gtids": gtids})
-    _show(backups, as_json=as_json)
+    _print_backups(backups, as_json=as_json)
     confirm(f"noted backup {name}", as_json=as_json)
     for warning in filter(None, (each.get("warning") for each in backups)):
         complain(f"warning: {warning}")
 
 
-def _gtids_of(backup: Path | None) -> str:
+def _read_backup_gtids(backup: Path | None) -> str:
     from kingbus.procedures.recovery.backup import read_backup
 
     assert backup is not None
@@ -74,7 +81,7 @@ def list_backups(
     """List the registered backups."""
     with client(admin, token_file) as api:
         backups = api.get_backups()
-        _show(backups, as_json=as_json)
+        _print_backups(backups, as_json=as_json)
         archive = None if all(each["complete"] for each in backups) else api.get_archive()
     if archive is not None and archive["error"]:
         complain(f"kingbus: the archive may have what seems to be missing: {archive['error']}")
@@ -82,12 +89,12 @@ def list_backups(
 
 @backup_group.command()
 def forget(
-    name: Name,
+    name: BackupNameArgument,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
     """Forget a backup, so that the archive keeps no files for it."""
     with client(admin, token_file) as api:
-        _show(api.delete_backups({"name": name}), as_json=as_json)
+        _print_backups(api.delete_backups({"name": name}), as_json=as_json)
     confirm(f"forgot backup {name}; the archive no longer keeps files for it", as_json=as_json)

@@ -15,9 +15,11 @@ channel_group = typer.Typer(
     no_args_is_help=True,
 )
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="1 to 32 of a to z, 0 to 9, - and _.")]
+ChannelNameArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="1 to 32 of a to z, 0 to 9, - and _.")
+]
 
-_COLUMNS = {
+_CHANNEL_TABLE_COLUMNS = {
     "name": "CHANNEL",
     "source": "SOURCE",
     "started": "STARTED",
@@ -29,12 +31,12 @@ _COLUMNS = {
 
 def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
     """Print the channels as a table, or as JSON."""
-    show_json(channels) if as_json else show_table(channels, _COLUMNS)
+    show_json(channels) if as_json else show_table(channels, _CHANNEL_TABLE_COLUMNS)
 
 
 @channel_group.command()
 def add(
-    name: Name,
+    name: ChannelNameArgument,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
@@ -73,7 +75,7 @@ def bind(
 
 @channel_group.command()
 def remove(
-    name: Name,
+    name: ChannelNameArgument,
     force: Annotated[
         bool, typer.Option("--force", help="Remove it even if replicas are attached; they stop.")
     ] = False,

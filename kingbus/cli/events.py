@@ -17,7 +17,7 @@ from kingbus.cli.common.output import complain, say, show_json
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-FOLLOW_SECONDS = 1.0
+FOLLOW_POLL_SECONDS = 1.0
 
 
 def events(
@@ -43,13 +43,13 @@ def events(
             if as_json:
                 show_json(found)
             else:
-                _show(found)
+                _print_events(found)
             return
         with suppress(KeyboardInterrupt):
-            _follow(api, found, as_json=as_json)
+            _follow_new_events(api, found, as_json=as_json)
 
 
-def _follow(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) -> None:
+def _follow_new_events(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) -> None:
     """Print the given events, then poll for new events and print them until interrupted. Keep
     trying if the node does not answer.
     """
@@ -59,9 +59,9 @@ def _follow(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) 
             for each in found:
                 say(json.dumps(each))
         else:
-            _show(found)
+            _print_events(found)
         last = max([last, *(each["id"] for each in found)])
-        time.sleep(FOLLOW_SECONDS)
+        time.sleep(FOLLOW_POLL_SECONDS)
         found, problem = _fetch_new_events(api, last, problem)
 
 
@@ -82,7 +82,7 @@ def _fetch_new_events(api: "AdminClient", last: int, problem: str) -> tuple[list
         return [], str(error)
 
 
-def _show(found: Sequence[JournalData]) -> None:
+def _print_events(found: Sequence[JournalData]) -> None:
     for each in found:
         end = " (over)" if each["state"] == "over" else ""
         text = each["text"].removeprefix(f"{each['kind']} ")

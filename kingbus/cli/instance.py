@@ -22,7 +22,7 @@ instance_group = typer.Typer(
     no_args_is_help=True,
 )
 
-_COLUMNS = {
+_INSTANCE_TABLE_COLUMNS = {
     "address": "INSTANCE",
     "role": "ROLE",
     "priority": "PRIORITY",
@@ -49,7 +49,7 @@ def list_instances(
     if as_json:
         show_json(rows)
         return
-    show_table(rows, _COLUMNS)
+    show_table(rows, _INSTANCE_TABLE_COLUMNS)
     say(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
 
 

@@ -12,7 +12,7 @@ from kingbus.cli.common.any_member import AnyMember
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
 from kingbus.cli.common.output import complain, say
 from kingbus.cli.source.logins import (
-    As,
+    AdminUserOption,
     Listeners,
     ReplicaUser,
     TargetPasswordFile,
@@ -21,15 +21,15 @@ from kingbus.cli.source.logins import (
     replica_login,
     show_notes,
 )
-from kingbus.cli.source.roles import OtherServer, working
+from kingbus.cli.source.roles import NonSourceServerArgument, working
 
 if TYPE_CHECKING:
     from kingbus.procedures.rejoin.runner import RejoinOptions
 
-_NoPromote = Annotated[
+_NoPromoteOption = Annotated[
     bool, typer.Option("--no-promote", help="Never let a guard promote this server.")
 ]
-_RelayCa = Annotated[
+_RelayCaOption = Annotated[
     str,
     typer.Option(
         "--relay-ca",
@@ -40,14 +40,14 @@ _RelayCa = Annotated[
 
 
 def add(
-    server: OtherServer,
-    user: As,
-    no_promote: _NoPromote = False,
+    server: NonSourceServerArgument,
+    user: AdminUserOption,
+    no_promote: _NoPromoteOption = False,
     dry_run: Annotated[
         bool,
         typer.Option("--dry-run", help="Run all checks and print the changes, but make none."),
     ] = False,
-    relay_ca: _RelayCa = "",
+    relay_ca: _RelayCaOption = "",
     replica_user: ReplicaUser = "",
     listener: Listeners = None,
     target_password_file: TargetPasswordFile = None,
@@ -63,12 +63,12 @@ def add(
     from kingbus.procedures.adoption.runner import Adoption
     from kingbus.procedures.readiness.notes import server_warnings
 
-    options = _rejoin_options(
+    options = _build_rejoin_options(
         server, user, relay_ca, replica_user, listener, target_password_file, channel
     )
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
-        work = Adoption(member, replace(options, may_promote=not no_promote), _say_now)
+        work = Adoption(member, replace(options, may_promote=not no_promote), _print_and_flush)
         work.run(is_dry=dry_run)
         if not no_promote:
             work.notes += server_warnings(member, channel, options.account, options.address)
@@ -76,8 +76,8 @@ def add(
 
 
 def seed(
-    server: OtherServer,
-    user: As,
+    server: NonSourceServerArgument,
+    user: AdminUserOption,
     donor: Annotated[
         str,
         typer.Option(
@@ -99,8 +99,8 @@ def seed(
     erase: Annotated[
         bool, typer.Option("--erase", help="Delete the server's existing tables.")
     ] = False,
-    no_promote: _NoPromote = False,
-    relay_ca: _RelayCa = "",
+    no_promote: _NoPromoteOption = False,
+    relay_ca: _RelayCaOption = "",
     replica_user: ReplicaUser = "",
     listener: Listeners = None,
     target_password_file: TargetPasswordFile = None,
@@ -117,7 +117,7 @@ def seed(
     from kingbus.procedures.rejoin.runner import Rejoin, isolate
     from kingbus.procedures.seed.runner import Seed, SeedOptions
 
-    adding = _rejoin_options(
+    adding = _build_rejoin_options(
         server, user, relay_ca, replica_user, listener, target_password_file, channel
     )
     options = SeedOptions(
@@ -128,19 +128,19 @@ def seed(
         command=command,
         erases=erase,
         may_promote=not no_promote,
-        needs=rights.ALWAYS,
+        needs=rights.REQUIRED_PRIVILEGES,
     )
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
         # Create the Rejoin before copying, because its constructor refuses a relay that no replica
         # could attach to.
-        work = Rejoin(member, replace(adding, is_seeded=True), _say_now)
+        work = Rejoin(member, replace(adding, is_seeded=True), _print_and_flush)
         copy = Seed(
             member,
             options,
-            _say_now,
-            isolate=partial(isolate, member, adding, _say_now),
-            prove_relay=Adoption(member, adding, _say_now).prove_login,
+            _print_and_flush,
+            isolate=partial(isolate, member, adding, _print_and_flush),
+            prove_relay=Adoption(member, adding, _print_and_flush).prove_login,
         )
         try:
             copy.run()
@@ -152,12 +152,12 @@ def seed(
     show_notes(work.notes + copy.notes, channel)
 
 
-def _say_now(line: str) -> None:
+def _print_and_flush(line: str) -> None:
     say(line)
     sys.stdout.flush()
 
 
-def _rejoin_options(
+def _build_rejoin_options(
     server: str,
     user: str,
     relay_ca: str,

@@ -11,8 +11,8 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.source.logins import As, TargetPasswordFile, account_of, address_of
-from kingbus.cli.source.roles import OtherServer, working
+from kingbus.cli.source.logins import AdminUserOption, TargetPasswordFile, account_of, address_of
+from kingbus.cli.source.roles import NonSourceServerArgument, working
 
 if TYPE_CHECKING:
     from kingbus.procedures.verify.runner import Report
@@ -21,8 +21,8 @@ _NOT_COMPARED_NOTE = "views, stored programs, and the schemas mysql and sys are 
 
 
 def verify(
-    server: OtherServer,
-    user: As,
+    server: NonSourceServerArgument,
+    user: AdminUserOption,
     against: Annotated[
         str,
         typer.Option(
@@ -68,14 +68,14 @@ def verify(
     if as_json:
         show_json({"equal": report.is_equal, **asdict(report), "note": _NOT_COMPARED_NOTE})
     else:
-        _show(report)
+        _print_verification_report(report)
     if report.error:
         complain(f"kingbus: {report.error}")
     if not report.is_equal:
         raise typer.Exit(1)
 
 
-def _show(report: "Report") -> None:
+def _print_verification_report(report: "Report") -> None:
     for each in report.tables:
         if each.verdict != "equal":
             say(f"{each.table}: {each.verdict}" + (f" ({each.reason})" if each.reason else ""))

@@ -52,6 +52,6 @@ def join(
     # With a join token, TLS need not verify the server: the fingerprint in the token authenticates
     # the cluster.
     api = client(via, credentials, hint=hint, key_files=keys, is_public=shown is not None)
-    logins.note_member(via, str(found.admin_url))
+    logins.add_member_url_to_login(via, str(found.admin_url))
     options = daemon.options_of(found, joining=Joining(api=api, learner=learner, token=shown))
     raise typer.Exit(daemon.main(options))

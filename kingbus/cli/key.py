@@ -7,7 +7,7 @@ import typer
 
 from kingbus.api_types import RotatedKeyData
 from kingbus.cli.common.connection import client
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json
 from kingbus.errors import KingbusError
@@ -21,7 +21,7 @@ key_group = typer.Typer(
     name="key", help="The cluster key, which seals passwords in the log.", no_args_is_help=True
 )
 
-Force = Annotated[
+ForceRotationOption = Annotated[
     bool,
     typer.Option(
         "--force", help="Rotate even if this invalidates certificates that clients still use."
@@ -60,7 +60,7 @@ def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: floa
 
 @key_group.command("rotate")
 def rotate_key(
-    force: Force = False,
+    force: ForceRotationOption = False,
     wait: Annotated[
         str,
         typer.Option("--wait", metavar="DURATION", help="How long to wait for every member."),
@@ -70,7 +70,7 @@ def rotate_key(
     as_json: Json = False,
 ) -> None:
     """Replace the cluster key, and encrypt the secrets in the log with the new key."""
-    seconds = seconds_of("--wait", wait)
+    seconds = parse_duration_option("--wait", wait)
     with client(admin, token_file) as api:
         changed = api.post_cluster_key_rotate({"force": True} if force else None)
         warn_of_clients(changed.get("clients"))

@@ -16,13 +16,13 @@ import typer
 
 from kingbus.api_types import AuthorityData
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, identity_at
-from kingbus.cli.common.connection import is_url
+from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
+from kingbus.cli.common.connection import is_http_url
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import read_token
+from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import TokenFile
 from kingbus.cli.common.output import complain, say
-from kingbus.cli.common.trust import trust_for
+from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import key_file_of, load
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from kingbus.config import Config
 
 
-_KEY_SECONDS_MAX = 5.0
-_IDENTITY_SECONDS_MAX = 2.0
+_CLUSTER_KEY_WAIT_SECONDS_MAX = 5.0
+_IDENTITY_WAIT_SECONDS_MAX = 2.0
 
 
 def login(
@@ -54,18 +54,18 @@ def login(
     """
     found = load(config) if config is not None else None
     url = (url or (str(found.admin_url) if found is not None else "")).rstrip("/")
-    if not is_url(url):
+    if not is_http_url(url):
         raise UsageError("give the admin URL of a member: kingbus login https://HOST:PORT")
     if token_file is None and found is not None:
         token_file = found.auth.token_file
-    token = read_token(token_file)
+    token = read_token_option(token_file)
     tls = None
     if url.startswith("https:"):
         if found is not None:
             tls = _trust_by_cluster_key(url, found, fingerprint)
         else:
-            tls = _establish_trust(url, trust_for(None), fingerprint)
-    entry = _verified_login(url, tls, token.reveal() if token is not None else "")
+            tls = _establish_trust(url, build_admin_tls_settings(None), fingerprint)
+    entry = _verify_and_build_login(url, tls, token.reveal() if token is not None else "")
     file = logins.store(logins.load().with_login(entry))
     say(f"logged in to {url}; stored in {file}")
 
@@ -80,13 +80,13 @@ def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "Clie
     from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
     from kingbus.admin.api.client_tls import ClientTls
 
-    key_file, deadline = key_file_of(config), time.monotonic() + _KEY_SECONDS_MAX
+    key_file, deadline = key_file_of(config), time.monotonic() + _CLUSTER_KEY_WAIT_SECONDS_MAX
     while True:
         try:
             if not key_file.exists():
                 with AdminClient(url, tls=ClientTls(verifies=False)) as api:
                     api.get_authority()
-            return _establish_trust(url, trust_for(None, [key_file]), fingerprint)
+            return _establish_trust(url, build_admin_tls_settings(None, [key_file]), fingerprint)
         except AdminApiError as error:
             if isinstance(error, UntrustedError) and config.admin_tls.cert is not None:
                 hint = f"--ca must name the authority that signed {config.admin_tls.cert}"
@@ -114,7 +114,8 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
     with AdminClient(url, tls=open_tls) as api:
         reply = api.get_authority()
     each_first = (
-        next(_certificates(each)) for each in (reply["certificate"], *_former_authorities(reply))
+        next(_parse_ec_certificates(each))
+        for each in (reply["certificate"], *_former_ca_certificates(reply))
     )
     known = dict(each_first)
     found = _confirm_fingerprint(url, list(known), fingerprint)
@@ -123,7 +124,7 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
         return _trust_cluster_ca(tls, api.get_authority())
 
 
-def _former_authorities(reply: AuthorityData) -> list[str]:
+def _former_ca_certificates(reply: AuthorityData) -> list[str]:
     """Return the cluster's former CA certificates. A node of an earlier version reports none."""
     return list(reply.get("former", ()))
 
@@ -134,8 +135,11 @@ def _trust_cluster_ca(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
 
     Settings that name no CA are returned unchanged.
     """
-    known = {fingerprint for fingerprint, _ in _certificates(tls.authorities)}
-    own = {fingerprint for fingerprint, _ in _certificates("".join(_former_authorities(reply)))}
+    known = {fingerprint for fingerprint, _ in _parse_ec_certificates(tls.authorities)}
+    own = {
+        fingerprint
+        for fingerprint, _ in _parse_ec_certificates("".join(_former_ca_certificates(reply)))
+    }
     if not known:
         return tls
     if known.isdisjoint({reply["fingerprint"], *own}):
@@ -170,7 +174,7 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
     return found[0]
 
 
-def _verified_login(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
+def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return
     the login to store.
     """
@@ -182,7 +186,7 @@ def _verified_login(url: str, tls: "ClientTls | None", token: str) -> logins.Log
             try:
                 members = api.get_cluster()
                 reply = api.get_authority() if tls is not None else None
-                identity = _identity(api, waits=len(members) > 1)
+                identity = _wait_for_cluster_identity(api, waits=len(members) > 1)
             except AdminApiError as error:
                 if error.status != 401 or token or not sys.stdin.isatty():
                     raise
@@ -202,19 +206,19 @@ def _verified_login(url: str, tls: "ClientTls | None", token: str) -> logins.Log
     ).with_members(members)
 
 
-def _identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
+def _wait_for_cluster_identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
     """Fetch the cluster's identity, and wait briefly for it if `waits` is set.
 
     A new cluster has an identity only after a moment, and a login without an identity cannot fall
     back to other members.
     """
-    deadline = time.monotonic() + (_IDENTITY_SECONDS_MAX if waits else 0)
-    while not (found := identity_at(api)).fingerprint and time.monotonic() < deadline:
+    deadline = time.monotonic() + (_IDENTITY_WAIT_SECONDS_MAX if waits else 0)
+    while not (found := fetch_cluster_identity(api)).fingerprint and time.monotonic() < deadline:
         time.sleep(0.2)
     return found
 
 
-def _certificates(text: str) -> Iterator[tuple[str, str]]:
+def _parse_ec_certificates(text: str) -> Iterator[tuple[str, str]]:
     """Yield the fingerprint and PEM text of each certificate that has an elliptic-curve key, as the
     cluster's CA does.
     """
@@ -222,14 +226,14 @@ def _certificates(text: str) -> Iterator[tuple[str, str]]:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    from kingbus.security.authority import fingerprint_of
-    from kingbus.security.certificate_files import UNREADABLE
+    from kingbus.security.authority import public_key_fingerprint
+    from kingbus.security.certificate_files import X509_PARSE_ERRORS
 
     try:
         found = x509.load_pem_x509_certificates(text.encode()) if text else []
-    except UNREADABLE as error:
+    except X509_PARSE_ERRORS as error:
         raise UsageError(f"the authority's certificate is unreadable: {error}") from None
     for each in found:
         key = each.public_key()
         if isinstance(key, ec.EllipticCurvePublicKey):
-            yield fingerprint_of(key), each.public_bytes(Encoding.PEM).decode()
+            yield public_key_fingerprint(key), each.public_bytes(Encoding.PEM).decode()

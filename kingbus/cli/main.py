@@ -17,13 +17,13 @@ from typing import Annotated, Any
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.help_sections import add_sections
+from kingbus.cli.common.help_sections import add_help_sections
 from kingbus.cli.common.output import complain
-from kingbus.cli.common.target_tls import add_target_options
-from kingbus.cli.common.trust import add_options, forget_options
+from kingbus.cli.common.target_tls import add_target_tls_options
+from kingbus.cli.common.trust import add_options, reset_https_options
 from kingbus.errors import ConfigError, KingbusError
 
-_MODULES = (
+_COMMAND_MODULES = (
     "run",
     "join",
     "leave",
@@ -55,12 +55,12 @@ _MODULES = (
 
 The module of `kingbus X` defines `X` or `X_group`.
 """
-SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _MODULES}
-_COMPLETION = "_KINGBUS_COMPLETE"
+SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _COMMAND_MODULES}
+_COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
 """The environment variable that a shell sets when it asks for tab completions."""
 
 
-def _version(is_requested: bool) -> None:
+def _print_version_and_exit(is_requested: bool) -> None:
     if is_requested:
         from kingbus import __version__
 
@@ -68,10 +68,12 @@ def _version(is_requested: bool) -> None:
         raise typer.Exit
 
 
-def _root(
+def _declare_global_options(
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_version, is_eager=True, help="Print the version."),
+        typer.Option(
+            "--version", callback=_print_version_and_exit, is_eager=True, help="Print the version."
+        ),
     ] = False,
 ) -> None:
     del version
@@ -85,7 +87,7 @@ def command_tree(only: str | None = None) -> Any:
     app = typer.Typer(
         name="kingbus",
         help="A MySQL binlog relay cluster.",
-        callback=_root,
+        callback=_declare_global_options,
         no_args_is_help=True,
         context_settings={"help_option_names": ["-h", "--help"]},
         pretty_exceptions_enable=False,
@@ -97,21 +99,23 @@ def command_tree(only: str | None = None) -> Any:
             app.add_typer(group)
         else:
             app.command()(defined[name])
-    return add_sections(add_options(add_target_options(typer.main.get_command(app))))
+    return add_help_sections(add_options(add_target_tls_options(typer.main.get_command(app))))
 
 
-def _tree_for(words: list[str]) -> Any:
+def _build_needed_command_tree(words: list[str]) -> Any:
     """Build the command tree, with only the subcommand that `words` names if that is enough.
 
     Help, completion and the suggestions for a mistyped name need the whole tree.
     """
-    is_named = bool(words) and words[0] in SUBCOMMANDS and _COMPLETION not in os.environ
+    is_named = (
+        bool(words) and words[0] in SUBCOMMANDS and _COMPLETION_ENV_VARIABLE not in os.environ
+    )
     return command_tree(words[0]) if is_named else command_tree()
 
 
 def invoke(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    command = _tree_for(sys.argv[1:] if arguments is None else arguments)
+    command = _build_needed_command_tree(sys.argv[1:] if arguments is None else arguments)
     try:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)
     except UsageError as error:
@@ -133,7 +137,7 @@ def invoke(arguments: list[str] | None = None) -> int:
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
         return _report_other_error(error)
     finally:
-        forget_options()
+        reset_https_options()
     return int(code or 0)
 
 

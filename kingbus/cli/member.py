@@ -10,8 +10,8 @@ from kingbus.api_types import AddMember, MemberData, ReplaceMember, UpdateMember
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import confirm, say, show_json, show_table
-from kingbus.cli.common.work_left import START_LISTENER, show_work_left
-from kingbus.texts import shell_arguments
+from kingbus.cli.common.work_left import START_LISTENER_COMMAND, print_remaining_steps
+from kingbus.texts import format_shell_arguments
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -22,7 +22,7 @@ member_group = typer.Typer(
     no_args_is_help=True,
 )
 
-_COLUMNS = {
+_MEMBER_TABLE_COLUMNS = {
     "name": "NAME",
     "Id": "ID",
     "role": "ROLE",
@@ -31,8 +31,8 @@ _COLUMNS = {
     "version": "VERSION",
     "isUp": "UP",
 }
-Name = Annotated[str, typer.Argument(help="The member's name, or its id.")]
-PeerUrl = Annotated[
+MemberNameArgument = Annotated[str, typer.Argument(help="The member's name, or its id.")]
+PeerUrlOption = Annotated[
     str, typer.Option("--peer-url", help="The URL at which the other members reach this member.")
 ]
 
@@ -44,14 +44,19 @@ def show_members(members: Sequence[MemberData], *, as_json: bool) -> None:
     if as_json:
         show_json(members)
         return
-    show_table([{**member, "role": _role(member)} for member in members], _COLUMNS)
+    show_table(
+        [{**member, "role": _describe_raft_role(member)} for member in members],
+        _MEMBER_TABLE_COLUMNS,
+    )
 
 
-def _role(member: MemberData) -> str:
+def _describe_raft_role(member: MemberData) -> str:
     return "learner" if member["isLearner"] else "leader" if member.get("isLeader") else "voter"
 
 
-def _show_changed(api: "AdminClient", members: Sequence[MemberData], *, as_json: bool) -> None:
+def _print_members_after_change(
+    api: "AdminClient", members: Sequence[MemberData], *, as_json: bool
+) -> None:
     from kingbus.admin.api.client import AdminApiError
 
     if not as_json:
@@ -74,7 +79,7 @@ def list_members(
 @member_group.command()
 def add(
     name: Annotated[str, typer.Argument(help="Name of the new member.")],
-    peer_url: PeerUrl,
+    peer_url: PeerUrlOption,
     admin_url: Annotated[str | None, typer.Option(help="The new member's admin URL.")] = None,
     learner: Annotated[
         bool, typer.Option("--learner", help="Add it as a learner, without a vote.")
@@ -92,34 +97,34 @@ def add(
     if admin_url is not None:
         body["admin_url"] = admin_url
     with client(admin, token_file) as api:
-        _show_changed(api, api.post_members(body), as_json=as_json)
+        _print_members_after_change(api, api.post_members(body), as_json=as_json)
     confirm(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
     if not as_json:
-        listen = f"start its listener, unless its configuration does: {START_LISTENER}"
+        listen = f"start its listener, unless its configuration does: {START_LISTENER_COMMAND}"
         steps = [_start_new_member_step(name), listen]
         if learner:
-            promotion = f"kingbus member promote {shell_arguments(name)}"
+            promotion = f"kingbus member promote {format_shell_arguments(name)}"
             steps.append(f"if it is to vote, once it has caught up: `{promotion}`")
-        show_work_left(steps)
+        print_remaining_steps(steps)
 
 
 @member_group.command()
 def promote(
-    name: Name,
+    name: MemberNameArgument,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
     """Make a learner a voter, once it has caught up."""
     with client(admin, token_file) as api:
-        _show_changed(api, api.post_members_promote({"name": name}), as_json=as_json)
+        _print_members_after_change(api, api.post_members_promote({"name": name}), as_json=as_json)
     confirm(f"{name} is a voter now", as_json=as_json)
 
 
 @member_group.command()
 def update(
-    name: Name,
-    peer_url: PeerUrl,
+    name: MemberNameArgument,
+    peer_url: PeerUrlOption,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
@@ -127,30 +132,32 @@ def update(
     """Change a member's peer URL."""
     body: UpdateMember = {"name": name, "new_peer_url": peer_url}
     with client(admin, token_file) as api:
-        _show_changed(api, api.put_members(body), as_json=as_json)
+        _print_members_after_change(api, api.put_members(body), as_json=as_json)
     confirm(f"{name} has the peer URL {peer_url} now", as_json=as_json)
     if not as_json:
-        show_work_left([f"restart {name} soon, with that URL in `peer-url` and `initial-cluster`"])
+        print_remaining_steps(
+            [f"restart {name} soon, with that URL in `peer-url` and `initial-cluster`"]
+        )
 
 
 @member_group.command()
 def remove(
-    name: Name,
+    name: MemberNameArgument,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
     """Remove a member. Its node stops, and its data directory cannot be used again."""
     with client(admin, token_file) as api:
-        _show_changed(api, api.delete_members({"name": name}), as_json=as_json)
+        _print_members_after_change(api, api.delete_members({"name": name}), as_json=as_json)
     confirm(f"removed {name} from the cluster", as_json=as_json)
     if not as_json:
-        show_work_left(_after_removing(name))
+        print_remaining_steps(_steps_after_removing(name))
 
 
 @member_group.command()
 def replace(
-    name: Name,
+    name: MemberNameArgument,
     new_name: Annotated[
         str | None, typer.Argument(help="Name of another new member, or of a learner.")
     ] = None,
@@ -175,13 +182,13 @@ def replace(
     if admin_url is not None:
         body["admin_url"] = admin_url
     with client(admin, token_file) as api:
-        _show_changed(api, api.post_members_replace(body), as_json=as_json)
+        _print_members_after_change(api, api.post_members_replace(body), as_json=as_json)
         if not as_json:
             confirm(f"{name} is replaced" if new_name is None else f"{new_name} replaces {name}")
-            show_work_left(_after_replacing(api, name, new_name, peer_url))
+            print_remaining_steps(_steps_after_replacing(api, name, new_name, peer_url))
 
 
-def _after_replacing(
+def _steps_after_replacing(
     api: "AdminClient", name: str, new_name: str | None, peer_url: str | None
 ) -> Iterator[str]:
     from kingbus.admin.api.client import AdminApiError
@@ -198,11 +205,14 @@ def _after_replacing(
     # A replacement inherits the listener only if it has the same name and the old member was not
     # removed first.
     if found is None:
-        yield f"if `kingbus status` shows no listener for {successor}: {START_LISTENER}"
+        yield f"if `kingbus status` shows no listener for {successor}: {START_LISTENER_COMMAND}"
     elif not found["listener"]:
-        yield f"It has no listener for replicas, unless its configuration has one: {START_LISTENER}"
+        yield (
+            "It has no listener for replicas, unless its "
+            f"configuration has one: {START_LISTENER_COMMAND}"
+        )
     if new_name is not None:
-        yield from _after_removing(name)
+        yield from _steps_after_removing(name)
     yield f"wait until {successor} is up and has caught up: `kingbus status`"
 
 
@@ -213,7 +223,7 @@ def _start_new_member_step(name: str) -> str:
     )
 
 
-def _after_removing(name: str) -> Iterator[str]:
+def _steps_after_removing(name: str) -> Iterator[str]:
     yield f"disable the service of {name}; its data directory cannot be used again"
     yield f"take {name} out of proxies, scrape targets and replicas that name only its address"
 

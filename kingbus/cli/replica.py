@@ -12,11 +12,11 @@ from kingbus import texts
 from kingbus.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusData
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
 from kingbus.cli.common.output import complain, say
 from kingbus.errors import KingbusError
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -25,7 +25,7 @@ replica_group = typer.Typer(
     name="replica", help="Attach a replica to the relay, or forget one.", no_args_is_help=True
 )
 
-_LEADER_SECONDS = 1.0
+_LEADER_REPLY_SECONDS = 1.0
 _VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
 
 
@@ -67,10 +67,12 @@ def sql(
     A replica with MySQL 8.0.23 or later then follows all changes of the nodes by itself. The
     statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
     """
-    seconds = math.ceil(seconds_of("--net-timeout", net_timeout)) if net_timeout else None
+    seconds = (
+        math.ceil(parse_duration_option("--net-timeout", net_timeout)) if net_timeout else None
+    )
     with client(admin, token_file) as api:
         sources = api.get_binlog_server_nodes(channel=channel)
-        source = _source(api, channel)
+        source = _try_fetch_source_status(api, channel)
     from kingbus.procedures.attachment import nodes_by_preference
 
     nodes = nodes_by_preference(sources)
@@ -78,25 +80,25 @@ def sql(
         raise UsageError(
             "no node listens for replicas", hint="kingbus server start on each node, or server.addr"
         )
-    for statement in _statements(
+    for statement in _build_attach_statements(
         sources, nodes, user, replica_version, for_channel, tls=tls, net_timeout=seconds
     ):
         say(f"{statement};")
-    for caution in _cautions(source) if source is not None else ():
-        complain(f"kingbus: {texts.for_channel(caution, channel)}")
+    for caution in _find_attach_warnings(source) if source is not None else ():
+        complain(f"kingbus: {texts.add_channel_option(caution, channel)}")
 
 
-def _source(api: "AdminClient", channel: str) -> SyncerStatusData | None:
+def _try_fetch_source_status(api: "AdminClient", channel: str) -> SyncerStatusData | None:
     with suppress(KingbusError):
-        return api.get_binlog_syncer_status(channel=channel, seconds=_LEADER_SECONDS)
+        return api.get_binlog_syncer_status(channel=channel, seconds=_LEADER_REPLY_SECONDS)
     return None
 
 
-def _cautions(source: SyncerStatusData) -> Iterator[str]:
+def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
     """Yield warnings for the cases in which the printed CHANGE REPLICATION SOURCE statements are
     not enough to attach a server safely.
     """
-    from kingbus.servers.semi_sync import BEFORE_MOVING
+    from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
 
     # A former source that crashed still has semi-sync on, so its applier would wait for
     # acknowledgements.
@@ -105,7 +107,10 @@ def _cautions(source: SyncerStatusData) -> Iterator[str]:
         rejoin = "`kingbus source rejoin HOST:PORT --as USER`"
         yield f"a former source ({names}) needs more than this: {rejoin}"
     if (source.get("source_semi_sync") or {}).get("enabled") == "ON" and not source["semi_sync"]:
-        yield f"the source has semi-sync on, and the relay does not acknowledge. {BEFORE_MOVING}"
+        yield (
+            "the source has semi-sync on, and the relay does not "
+            f"acknowledge. {BEFORE_MOVING_REPLICA_ADVICE}"
+        )
 
 
 @replica_group.command()
@@ -138,7 +143,7 @@ def forget(
     say(f"{replica} is forgotten")
 
 
-def _statements(
+def _build_attach_statements(
     sources: ReplicaSourcesData,
     nodes: list[SourceNodeData],
     user: str,
@@ -161,13 +166,13 @@ def _statements(
     password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD
     if replica_version.isdecimal():
         replica_version += ".0"
-    named = version_of(replica_version)
+    named = parse_server_version(replica_version)
     if replica_version and not (named.numbers or named.is_mariadb):
         raise UsageError(f"--replica-version {replica_version} is no version", hint=_VERSION_HINT)
     if replica_version == "8.0":
         complain(f"kingbus: 8.0 is taken as its first release; {_VERSION_HINT}")
     version = replica_version or sources["version"]
-    if version_of(version).is_mariadb and sources["flavor"] != MARIADB:
+    if parse_server_version(version).is_mariadb and sources["flavor"] != MARIADB:
         raise UsageError(
             "MariaDB does not know the GTIDs of a MySQL source",
             hint="attach it by file and position, as its backup names them",

@@ -9,18 +9,20 @@ from typing import Annotated, Any
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_user
-from kingbus.cli.common.server_url import SERVER_URL, server_url
+from kingbus.cli.common.option_values import reject_password_in_user_name
+from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.config.file import load
 
-DEFAULT_LISTEN = "127.0.0.1:3390"
+DEFAULT_LISTEN_ADDRESS = "127.0.0.1:3390"
 
 
 def run(
     config: Annotated[Path | None, typer.Option("--config", help="Configuration file.")] = None,
     source: Annotated[
         str | None,
-        typer.Option("--source", help=f"Run without a configuration file: {SERVER_URL}."),
+        typer.Option(
+            "--source", help=f"Run without a configuration file: {SERVER_URL_FORMAT_TEXT}."
+        ),
     ] = None,
     data_dir: Annotated[
         Path | None, typer.Option("--data-dir", help="Data directory (with --source).")
@@ -28,7 +30,8 @@ def run(
     listen: Annotated[
         str | None,
         typer.Option(
-            "--listen", help=f"Where replicas connect, with --source (default: {DEFAULT_LISTEN})."
+            "--listen",
+            help=f"Where replicas connect, with --source (default: {DEFAULT_LISTEN_ADDRESS}).",
         ),
     ] = None,
     source_password_file: Annotated[
@@ -93,7 +96,12 @@ def run(
             "auth": {"token-file": str(token_file.absolute())} if token_file else None,
         }
         options = standalone(
-            source, data_dir, listen or DEFAULT_LISTEN, source_password_file, server_user, settings
+            source,
+            data_dir,
+            listen or DEFAULT_LISTEN_ADDRESS,
+            source_password_file,
+            server_user,
+            settings,
         )
         from kingbus import daemon
     raise typer.Exit(daemon.main(options))
@@ -115,8 +123,10 @@ def standalone(
         raise UsageError("--data-dir is needed with --source")
     if not server_user or not os.environ.get("KINGBUS_SERVER_PASSWORD"):
         raise UsageError("--server-user and KINGBUS_SERVER_PASSWORD are both needed with --source")
-    check_user("--server-user", server_user, os.environ["KINGBUS_SERVER_PASSWORD"])
-    scheme, user, address = server_url(
+    reject_password_in_user_name(
+        "--server-user", server_user, os.environ["KINGBUS_SERVER_PASSWORD"]
+    )
+    scheme, user, address = parse_server_url(
         source, "--source", password="--source-password-file or KINGBUS_SOURCE_PASSWORD"
     )
 

@@ -17,52 +17,52 @@ from kingbus.cli.common.connection import client
 from kingbus.cli.common.descriptions import archive_fields, source_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
-    ADMIN_VARIABLE,
+    ADMIN_URL_ENV_VARIABLE,
     DEFAULT_ADMIN_URL,
-    TOKEN_FILE_VARIABLE,
+    TOKEN_FILE_ENV_VARIABLE,
     Admin,
     AnyUrl,
     Json,
     TokenFile,
 )
 from kingbus.cli.common.output import say, show_fields, show_json, show_table
-from kingbus.cli.recover.recoveries import COLUMNS as RECOVERY_COLUMNS
+from kingbus.cli.recover.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
 from kingbus.health import first_screen
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import unanswered
+from kingbus.health.checks.failed_requests import build_node_silent_finding
 from kingbus.health.checks.finding import Finding
 from kingbus.health.report import (
     Report,
     SourceStatus,
     UnknownSource,
     attached_replicas,
-    updated_members,
+    refresh_member_states,
 )
-from kingbus.health.site import Site, sites_of
+from kingbus.health.site import Site, summarize_channels
 from kingbus.health.status_rows import (
     MEMBER_COLUMNS,
     REPLICA_COLUMNS,
     SOURCE_COLUMNS,
     failover_lines,
+    format_log_retention_lines,
     member_rows,
-    reach_lines,
     replica_rows,
     source_rows,
 )
-from kingbus.health.verdict import DOWN, EXIT_CODES, Verdict, verdict_of
-from kingbus.texts import shell_word
+from kingbus.health.verdict import DOWN, EXIT_CODES, Verdict, derive_cluster_verdict
+from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from kingbus.admin.api.client import AdminClient
 
-WATCH_SECONDS = 2.0
-EMPTY_SCREEN = "\x1b[H\x1b[2J"
+WATCH_INTERVAL_SECONDS = 2.0
+CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
 
-_FORBIDDEN = 403
-_NO_FAULT = {_FORBIDDEN, 404, 405}
+_HTTP_FORBIDDEN = 403
+_HARMLESS_HTTP_STATUSES = {_HTTP_FORBIDDEN, 404, 405}
 """The HTTP statuses that do not indicate a fault: the account lacks the right, an older node lacks
 the route, or a channel was just removed.
 """
@@ -88,7 +88,7 @@ def status(
     if watch:
         if check or as_json:
             raise UsageError("--watch cannot be combined with --check or --json")
-        watched(lambda: _show_or_complain(admin, token_file, verbose=verbose))
+        watched(lambda: _print_status_or_error(admin, token_file, verbose=verbose))
         return
     try:
         report = fetch_report(admin, token_file)
@@ -102,12 +102,12 @@ def status(
         _show_failure(admin, error, as_json=as_json)
         raise typer.Exit(EXIT_CODES[DOWN]) from None
     findings = findings_of(report, admin, token_file)
-    verdict = verdict_of(report["cluster"], findings)
+    verdict = derive_cluster_verdict(report["cluster"], findings)
     if as_json:
-        sites = sites_of(report, findings, time.time())
+        sites = summarize_channels(report, findings, time.time())
         show_json({**report, **verdict_as_json(verdict, findings), "sites": sites})
     else:
-        _show(report, findings, verbose=verbose)
+        _print_status_report(report, findings, verbose=verbose)
     if check and verdict.exit_code:
         raise typer.Exit(verdict.exit_code)
 
@@ -115,7 +115,7 @@ def status(
 def _show_failure(admin: str, error: KingbusError, *, as_json: bool) -> None:
     verdict = Verdict(status=DOWN, reason=error.explain())
     if as_json:
-        show_json(verdict_as_json(verdict, [unanswered(admin, verdict.reason)]))
+        show_json(verdict_as_json(verdict, [build_node_silent_finding(admin, verdict.reason)]))
     else:
         say(str(verdict))
 
@@ -135,12 +135,14 @@ def watched(show: Callable[[], None], pause: Callable[[float], None] = time.slee
             page = io.StringIO()
             with redirect_stdout(page):
                 show()
-            sys.stdout.write((EMPTY_SCREEN if sys.stdout.isatty() else "") + page.getvalue())
+            sys.stdout.write(
+                (CLEAR_SCREEN_SEQUENCE if sys.stdout.isatty() else "") + page.getvalue()
+            )
             sys.stdout.flush()
-            pause(WATCH_SECONDS)
+            pause(WATCH_INTERVAL_SECONDS)
 
 
-def _show_or_complain(admin: str, token_file: "Path | None", *, verbose: bool) -> None:
+def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bool) -> None:
     """Show the status, or the error if the node is down, so that a watching user sees when the node
     is back.
 
@@ -155,7 +157,7 @@ def _show_or_complain(admin: str, token_file: "Path | None", *, verbose: bool) -
             raise
         say(f"{DOWN} {error}")
     else:
-        _show(report, findings_of(report, admin, token_file), verbose=verbose)
+        _print_status_report(report, findings_of(report, admin, token_file), verbose=verbose)
 
 
 def fetch_report(admin: str, token_file: "Path | None") -> Report:
@@ -169,17 +171,17 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             "cluster": api.get_cluster(),
             "server": api.get_binlog_server_status(),
             "archive": api.get_archive(),
-            "source": _default_source(api),
+            "source": _fetch_default_source_status(api),
             "channels": [],
             "cluster_status": None,
             "failed": {},
             "named_sources": {},
         }
-        with _noting_failure(report, "/channels"):
+        with _record_request_failure(report, "/channels"):
             report["channels"] = api.get_channels()
-        with _noting_failure(report, "/cluster/status"):
+        with _record_request_failure(report, "/cluster/status"):
             report["cluster_status"] = api.get_cluster_status()
-        report["cluster"] = updated_members(report["cluster_status"], report["cluster"])
+        report["cluster"] = refresh_member_states(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
         # Skip the named channels if the default channel's status is unknown, which happens without
         # a leader.
@@ -187,13 +189,13 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             try:
                 report["named_sources"][name] = api.get_binlog_syncer_status(channel=name)
             except AdminApiError as error:
-                if error.status not in _NO_FAULT:
+                if error.status not in _HARMLESS_HTTP_STATUSES:
                     report["named_sources"][name] = {"status": None, "error": str(error)}
     report["admin_ports"] = probe_down_members(report["cluster"])
     return report
 
 
-def _default_source(api: "AdminClient") -> SourceStatus:
+def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
     """Fetch the default channel's source status. An error is returned as an unknown status, because
     the rest of the report is useful even without a leader.
     """
@@ -203,20 +205,20 @@ def _default_source(api: "AdminClient") -> SourceStatus:
         return api.get_binlog_syncer_status()
     except AdminApiError as error:
         unknown: UnknownSource = {"status": None, "error": str(error)}
-        if error.status == _FORBIDDEN:
+        if error.status == _HTTP_FORBIDDEN:
             unknown["forbidden"] = True
         return unknown
 
 
 @contextmanager
-def _noting_failure(report: Report, path: str) -> Iterator[None]:
+def _record_request_failure(report: Report, path: str) -> Iterator[None]:
     """Record a failed request in the report instead of raising."""
     from kingbus.admin.api.client import AdminApiError
 
     try:
         yield
     except AdminApiError as error:
-        if error.status not in _NO_FAULT:
+        if error.status not in _HARMLESS_HTTP_STATUSES:
             report["failed"][path] = str(error)
 
 
@@ -227,15 +229,19 @@ def findings_of(
     the commands that they suggest.
     """
     options = {}
-    if not isinstance(admin, AnyUrl) and admin != os.environ.get(ADMIN_VARIABLE, DEFAULT_ADMIN_URL):
-        options["admin"] = shell_word(admin)
-    if token_file is not None and str(token_file) != os.environ.get(TOKEN_FILE_VARIABLE):
-        options["token_file"] = shell_word(token_file)
+    if not isinstance(admin, AnyUrl) and admin != os.environ.get(
+        ADMIN_URL_ENV_VARIABLE, DEFAULT_ADMIN_URL
+    ):
+        options["admin"] = quote_shell_word(admin)
+    if token_file is not None and str(token_file) != os.environ.get(TOKEN_FILE_ENV_VARIABLE):
+        options["token_file"] = quote_shell_word(token_file)
     return [each.with_options(**options) for each in (*find_problems(report, time.time()), *more)]
 
 
-def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None:
-    sites = first_screen.worst_sites_first(sites_of(report, findings, time.time()))
+def _print_status_report(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None:
+    sites = first_screen.sort_channels_worst_first(
+        summarize_channels(report, findings, time.time())
+    )
     _show_first_screen(report, findings, sites)
     say("", "MEMBERS")
     show_table(member_rows(report), MEMBER_COLUMNS)
@@ -245,7 +251,7 @@ def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None
         say(*failover_lines(report, answered={site["channel"] for site in sites}))
     else:
         say(report["source"]["error"] or "none: kingbus source set")
-    say(*reach_lines(report, time.time()))
+    say(*format_log_retention_lines(report, time.time()))
     say("", "REPLICAS")
     if replicas := replica_rows(report):
         show_table(replicas, REPLICA_COLUMNS)
@@ -268,21 +274,21 @@ def _show_first_screen(report: Report, findings: Sequence[Finding], sites: Seque
     """Print the verdict and the problems. For each site (a channel's database servers), also print
     its summary and its instances.
     """
-    verdict = verdict_of(report["cluster"], findings)
+    verdict = derive_cluster_verdict(report["cluster"], findings)
     above, later = first_screen.split_problems(verdict, findings, sites)
-    say(*first_screen.top_lines(verdict, above, len(later), is_site=bool(sites)))
+    say(*first_screen.format_verdict_and_problems(verdict, above, len(later), is_site=bool(sites)))
     for member in report["cluster_status"]["members"] if report["cluster_status"] else ():
         if left_out := member["replicas_left_out"]:
             say(f"! {member['name']}: {left_out} more replicas")
     for site in sites:
-        say("", *first_screen.answer_lines(site, above if later else findings))
+        say("", *first_screen.format_channel_summary(site, above if later else findings))
     if sites:
         say("", "INSTANCES")
         rows = first_screen.instance_rows(sites, time.time())
         show_table(rows, first_screen.instance_columns(sites))
-        say(*first_screen.reason_lines(sites, findings))
+        say(*first_screen.format_unfit_server_reasons(sites, findings))
     if later:
-        say("", first_screen.MORE_PROBLEMS, *first_screen.problem_lines(later))
+        say("", first_screen.MORE_PROBLEMS_HEADING, *first_screen.problem_lines(later))
 
 
 def _show_details(report: Report) -> None:
@@ -293,7 +299,7 @@ def _show_details(report: Report) -> None:
     left_out = {"recoveries", "certificates", "warnings", "problems"}
     node = {key: value for key, value in report["node"].items() if key not in left_out}
     say("", "NODE")
-    show_fields(node | {"at_rest": _at_rest(report["node"].get("at_rest"))})
+    show_fields(node | {"at_rest": _describe_log_storage(report["node"].get("at_rest"))})
     say("", "ADDRESSES")
     show_members(report["cluster"], as_json=False)
     say("", "RECEIVER")
@@ -306,7 +312,7 @@ def _show_details(report: Report) -> None:
         show_table(certificates, _CERTIFICATE_COLUMNS)
 
 
-def _at_rest(at_rest: AtRestData | None) -> str | None:
+def _describe_log_storage(at_rest: AtRestData | None) -> str | None:
     """Describe in one line how log entries are compressed and encrypted, how much space that saves,
     and how many segments it covers.
     """

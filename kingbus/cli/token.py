@@ -7,7 +7,7 @@ import typer
 from kingbus.api_types import CreateToken, TokenData
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import confirm, say, show_json, show_table
 
@@ -15,7 +15,7 @@ token_group = typer.Typer(
     name="token", help="Tokens with which nodes join the cluster.", no_args_is_help=True
 )
 
-_COLUMNS = {
+_TOKEN_TABLE_COLUMNS = {
     "id": "TOKEN",
     "state": "STATE",
     "learner": "LEARNER",
@@ -40,7 +40,7 @@ def create(
 
     At most 64 tokens can be valid and unused at a time.
     """
-    seconds = _seconds(ttl)
+    seconds = _parse_ttl_seconds(ttl)
     from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
 
     # The secret is created here, so that it is not sent to an admin API without TLS.
@@ -53,15 +53,15 @@ def create(
     confirm(f"created token {stored['id']}, valid until {stored['expires']}", as_json=as_json)
 
 
-def _seconds(ttl: str) -> int:
-    seconds = int(seconds_of("--ttl", ttl))
+def _parse_ttl_seconds(ttl: str) -> int:
+    seconds = int(parse_duration_option("--ttl", ttl))
     if seconds < 1:
         raise UsageError(f"--ttl {ttl}: a token must be valid for at least one second")
     return seconds
 
 
-def _show(tokens: list[TokenData], *, as_json: bool) -> None:
-    show_json(tokens) if as_json else show_table(tokens, _COLUMNS)
+def _print_tokens(tokens: list[TokenData], *, as_json: bool) -> None:
+    show_json(tokens) if as_json else show_table(tokens, _TOKEN_TABLE_COLUMNS)
 
 
 @token_group.command("list")
@@ -72,7 +72,7 @@ def list_tokens(
     day.
     """
     with client(admin, token_file) as api:
-        _show(api.get_tokens(), as_json=as_json)
+        _print_tokens(api.get_tokens(), as_json=as_json)
 
 
 @token_group.command()
@@ -84,5 +84,5 @@ def revoke(
 ) -> None:
     """Revoke a token. A member that has already joined with it stays."""
     with client(admin, token_file) as api:
-        _show(api.delete_tokens({"id": token}), as_json=as_json)
+        _print_tokens(api.delete_tokens({"id": token}), as_json=as_json)
     confirm(f"revoked token {token}", as_json=as_json)

@@ -11,7 +11,11 @@ import typer
 from kingbus.api_types import ChangeUser, CreateUser, NameUser, NewUserData, UserData
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_user, new_file, password
+from kingbus.cli.common.option_values import (
+    create_private_file,
+    password,
+    reject_password_in_user_name,
+)
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     Admin,
@@ -22,7 +26,7 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
 from kingbus.errors import KingbusError
-from kingbus.texts import shell_arguments
+from kingbus.texts import format_shell_arguments
 
 user_group = typer.Typer(
     name="user",
@@ -30,14 +34,14 @@ user_group = typer.Typer(
     no_args_is_help=True,
 )
 
-Name = Annotated[
+UserNameArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="Up to 32 of letters, digits, _.@-; or 'NAME'@'HOST'.")
 ]
-Host = Annotated[
+AccountHostOption = Annotated[
     str,
     typer.Option("--host", help="The account's host, as in SQL: 10.1.%, 10.1.0.0/16, localhost."),
 ]
-_ROLES = "read, replication (also the binary logs), operate or admin."
+_ROLES_HELP_TEXT = "read, replication (also the binary logs), operate or admin."
 To = Annotated[
     Path | None,
     typer.Option("--to", help="Write NAME:PASSWORD to this new file, for --token-file."),
@@ -51,7 +55,7 @@ Tables = Annotated[
         "!DB.TABLE excludes.",
     ),
 ]
-QueriesAs = Annotated[
+QueriesAsOption = Annotated[
     str | None,
     typer.Option(
         "--queries-as",
@@ -67,26 +71,26 @@ QueriesPasswordFile = Annotated[
     ),
 ]
 
-_COLUMNS = {
+_USER_TABLE_COLUMNS = {
     "name": "USER",
     "host": "HOST",
     "role": "ROLE",
     "channel": "CHANNEL",
     "listener_of": "LISTENER OF",
 }
-_COLUMNS_IF_USED = {"queries_as": "QUERIES AS", "tables": "TABLES"}
+_OPTIONAL_USER_COLUMNS = {"queries_as": "QUERIES AS", "tables": "TABLES"}
 
 
 @user_group.command()
 def create(
-    name: Name,
-    role: Annotated[str, typer.Option("--role", help=_ROLES)],
-    host: Host = "",
+    name: UserNameArgument,
+    role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)],
+    host: AccountHostOption = "",
     channel: Channel = "",
     to: To = None,
     password_file: PasswordFile = None,
     tables: Tables = None,
-    queries_as: QueriesAs = None,
+    queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFile = None,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -101,27 +105,27 @@ def create(
     _set_tables_and_queries(body, tables, queries_as, queries_password_file)
     if password_file is not None:
         body["password"] = password(password_file, "")
-    with _password_file(to) as opened, client(admin, token_file) as api:
+    with _create_password_output_file(to) as opened, client(admin, token_file) as api:
         account = api.post_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     confirm(f"created {_describe_account(account, to)}", as_json=as_json)
-    _warn(account)
+    _print_account_warnings(account)
 
 
 @user_group.command("set")
 def change(
-    name: Name,
-    role: Annotated[str, typer.Option("--role", help=_ROLES)] = "",
+    name: UserNameArgument,
+    role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)] = "",
     new_password: Annotated[
         bool, typer.Option("--new-password", help="Create a new password and print it.")
     ] = False,
     password_file: PasswordFile = None,
     tables: Tables = None,
-    queries_as: QueriesAs = None,
+    queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFile = None,
     all_tables: Annotated[bool, typer.Option("--all-tables", help="Remove --tables.")] = False,
     no_queries: Annotated[bool, typer.Option("--no-queries", help="Remove --queries-as.")] = False,
-    host: Host = "",
+    host: AccountHostOption = "",
     channel: Channel = "",
     to: To = None,
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -150,11 +154,11 @@ def change(
         body["new_password"] = True
     if password_file is not None:
         body["password"] = password(password_file, "")
-    with _password_file(to) as opened, client(admin, token_file) as api:
+    with _create_password_output_file(to) as opened, client(admin, token_file) as api:
         account = api.put_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     confirm(f"changed {_describe_account(account, to)}", as_json=as_json)
-    _warn(account)
+    _print_account_warnings(account)
     if tables or all_tables:
         complain(
             "kingbus: this user's readers continue where they are, so they need a fresh copy of "
@@ -183,7 +187,7 @@ def _set_tables_and_queries(
     if account is not None:
         if not account:
             raise UsageError("--queries-as must name an account at the source")
-        check_user("--queries-as", account, None)
+        reject_password_in_user_name("--queries-as", account, None)
         body["queries_as"] = account
     if account or file is not None:
         secret = password(file, "KINGBUS_QUERIES_PASSWORD", "--queries-password-file")
@@ -194,7 +198,7 @@ def _set_tables_and_queries(
         body["queries_password"] = secret
 
 
-def _warn(account: NewUserData) -> None:
+def _print_account_warnings(account: NewUserData) -> None:
     for warning in account.get("warnings", ()):
         complain(f"kingbus: {warning}")
 
@@ -213,7 +217,7 @@ def _set_host(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
 
 
 @contextmanager
-def _password_file(to: Path | None) -> Iterator[tuple[Path, int] | None]:
+def _create_password_output_file(to: Path | None) -> Iterator[tuple[Path, int] | None]:
     """Create the file of --to before the request, and remove the file if the request fails.
 
     Yields the file's path and its open descriptor, or None without --to.
@@ -221,7 +225,7 @@ def _password_file(to: Path | None) -> Iterator[tuple[Path, int] | None]:
     if to is None:
         yield None
         return
-    descriptor = new_file(to)
+    descriptor = create_private_file(to)
     try:
         yield to, descriptor
     except BaseException:
@@ -248,7 +252,7 @@ def _deliver_password(
         except OSError as error:
             to.unlink()
             host = "" if account["host"] == "%" else account["host"]
-            arguments = shell_arguments(
+            arguments = format_shell_arguments(
                 account["name"], host=host, channel=channel, new_password=True
             )
             raise KingbusError(
@@ -270,13 +274,13 @@ def list_users(
 ) -> None:
     """List the accounts. With --channel, list only the accounts bound to that channel."""
     with client(admin, token_file) as api:
-        _show(api.get_users(channel=channel), as_json=as_json)
+        _print_users(api.get_users(channel=channel), as_json=as_json)
 
 
 @user_group.command()
 def drop(
-    name: Name,
-    host: Host = "",
+    name: UserNameArgument,
+    host: AccountHostOption = "",
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -288,17 +292,19 @@ def drop(
     with client(admin, token_file) as api:
         left = api.delete_users(body, channel=channel)
     if as_json:
-        _show(left, as_json=True)
+        _print_users(left, as_json=True)
     else:
         say(f"dropped user {name}@{host}" if host else f"dropped user {name}")
     for each in left:
         if each["name"] == name and not host and each.get("channel", "") == channel:
-            command = shell_arguments(name, host=each["host"], channel=channel)
+            command = format_shell_arguments(name, host=each["host"], channel=channel)
             complain(
                 f"{name}@{each['host']} remains; to drop it too: `kingbus user drop {command}`"
             )
 
 
-def _show(users: list[UserData], *, as_json: bool) -> None:
-    used = {key: text for key, text in _COLUMNS_IF_USED.items() if any(u.get(key) for u in users)}
-    show_json(users) if as_json else show_table(users, _COLUMNS | used)
+def _print_users(users: list[UserData], *, as_json: bool) -> None:
+    used = {
+        key: text for key, text in _OPTIONAL_USER_COLUMNS.items() if any(u.get(key) for u in users)
+    }
+    show_json(users) if as_json else show_table(users, _USER_TABLE_COLUMNS | used)

@@ -13,7 +13,7 @@ from kingbus.errors import ConfigProblem
 from kingbus.inputs.units import format_duration, format_size
 
 
-def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     """Yield each conflict between keys, together with the top-level keys that are involved."""
     if config.election_timeout < 5 * config.heartbeat_interval - 1e-9:
         yield (
@@ -40,9 +40,9 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]
             ),
         )
     yield from _check_initial_cluster(config)
-    yield from _check_at_rest(config)
+    yield from _check_at_rest_section(config)
     if config.source is not None:
-        yield from _check_source(config, config.source)
+        yield from _check_source_section(config, config.source)
     yield from _check_channels(config)
     files = {"ca": config.peer_tls.ca, "cert": config.peer_tls.cert, "key": config.peer_tls.key}
     missing = [name for name, path in files.items() if path is None]
@@ -99,7 +99,7 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Co
         )
 
 
-def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     changed = config.at_rest.level not in {None, ZSTD_LEVEL_DEFAULT}
     if changed and config.at_rest.compress == "none":
         yield (
@@ -139,7 +139,7 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
             )
             yield ("channels",), problem
         if channel.source is not None:
-            for _, found in _check_source(config, channel.source):
+            for _, found in _check_source_section(config, channel.source):
                 key = f"channels.{number}.{found.key}"
                 yield (
                     ("channels", "tls"),
@@ -147,7 +147,7 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
                 )
 
 
-def _check_source(
+def _check_source_section(
     config: Config, source: SourceSection
 ) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if not source.addresses:

@@ -21,7 +21,7 @@ from kingbus.security.certificate_files import (
     CertificatePair,
     read_authorities,
     read_authorities_of_clients,
-    read_pair,
+    read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.security.secrets import (
@@ -33,7 +33,7 @@ from kingbus.security.secrets import (
     read_token_file,
 )
 from kingbus.storage.layout import KEY_FILE
-from kingbus.texts import is_text
+from kingbus.texts import is_valid_utf8
 
 SOURCE_PASSWORD_VARIABLE = "KINGBUS_SOURCE_PASSWORD"
 SERVER_PASSWORD_VARIABLE = "KINGBUS_SERVER_PASSWORD"
@@ -86,7 +86,7 @@ class Credentials:
                     "not that of the authority that signs them"
                 )
         for kept in (self.server_pair, self.admin_pair, self.peer_pair):
-            if kept is not None and (unfit := kept.value.unfit_for_servers()):
+            if kept is not None and (unfit := kept.value.server_usage_problem()):
                 yield f"{kept.key}: {unfit}"
         if self.peer_pair is None or self.peer_authorities is None:
             return
@@ -104,7 +104,7 @@ def read_credentials(
     problems: list[ConfigProblem] = []
     warnings: list[str] = []
 
-    def of_file(
+    def read_secret_from_file(
         key: str, path: Path, read: Callable[[Path], Secret] = read_secret_file
     ) -> Secret | None:
         try:
@@ -123,15 +123,15 @@ def read_credentials(
         read: Callable[[Path], Secret] = read_secret_file,
     ) -> Secret | None:
         if path is not None:
-            return of_file(key, path, read)
+            return read_secret_from_file(key, path, read)
         text = environment.get(variable)
-        if text is not None and not is_text(text):
+        if text is not None and not is_valid_utf8(text):
             problems.append(ConfigProblem(key=key, message=f"{variable} is not valid UTF-8"))
             return None
         return Secret(text) if text is not None else None
 
     def token(key: str, path: Path | None) -> Secret | None:
-        return of_file(key, path, read_token_file) if path is not None else None
+        return read_secret_from_file(key, path, read_token_file) if path is not None else None
 
     source_password = server_password = None
     if config.source is not None:
@@ -140,7 +140,9 @@ def read_credentials(
     if config.server is not None and config.server.addr is not None:
         key, path = "server.password-file", config.server.password_file
         server_password = password(key, path, SERVER_PASSWORD_VARIABLE)
-        problems += _listener_problems(key, server_password, path or SERVER_PASSWORD_VARIABLE)
+        problems += _listener_password_problems(
+            key, server_password, path or SERVER_PASSWORD_VARIABLE
+        )
         if server_password is None and path is None and SERVER_PASSWORD_VARIABLE not in environment:
             message = "is needed with server.addr (or KINGBUS_SERVER_PASSWORD)"
             problems.append(ConfigProblem(key=key, message=message))
@@ -150,12 +152,18 @@ def read_credentials(
         key = f"channels.{number}.{{}}.password-file"
         of_source = source.password_file if source is not None else None
         channels[channel.name] = ChannelCredentials(
-            source_password=of_file(key.format("source"), of_source) if of_source else None,
-            server_password=of_file(key.format("server"), server.password_file) if server else None,
+            source_password=read_secret_from_file(key.format("source"), of_source)
+            if of_source
+            else None,
+            server_password=read_secret_from_file(key.format("server"), server.password_file)
+            if server
+            else None,
         )
         if server is not None:
             given = channels[channel.name].server_password
-            problems += _listener_problems(key.format("server"), given, server.password_file)
+            problems += _listener_password_problems(
+                key.format("server"), given, server.password_file
+            )
     access_key = secret_key = None
     if config.archive is not None and config.archive.is_s3:
         files = config.archive.access_key_file, config.archive.secret_key_file
@@ -173,20 +181,20 @@ def read_credentials(
         read_token=token("auth.read-token-file", config.auth.read_token_file),
         archive_access_key=access_key,
         archive_secret_key=secret_key,
-        archive_keys=_archive_keys(config, problems),
+        archive_keys=_load_archive_keys(config, problems),
         events_token=(
             token("events.token-file", config.events.token_file) if config.events else None
         ),
         server_pair=_load_certificate_pair("tls.server", config.server_tls, problems),
-        server_clients=_authorities("tls.server.ca", config.server_tls.ca, problems),
+        server_clients=_load_ca_file("tls.server.ca", config.server_tls.ca, problems),
         admin_pair=_load_certificate_pair(
             "tls.admin", config.admin_tls, problems, host=config.admin_url.address.host
         ),
-        admin_clients=_authorities("tls.admin.client-ca", config.admin_tls.client_ca, problems),
+        admin_clients=_load_ca_file("tls.admin.client-ca", config.admin_tls.client_ca, problems),
         peer_pair=_load_certificate_pair(
             "tls.peer", config.peer_tls, problems, host=_peer_host(config)
         ),
-        peer_authorities=_authorities(
+        peer_authorities=_load_ca_file(
             "tls.peer.ca", config.peer_tls.ca, problems, read=read_authorities
         ),
         channels=channels,
@@ -200,7 +208,7 @@ def read_archive_keys(path: Path) -> ClusterSecret:
     return ClusterSecret.load(path, "archive key")
 
 
-def _archive_keys(config: Config, problems: list[ConfigProblem]) -> ClusterSecret | None:
+def _load_archive_keys(config: Config, problems: list[ConfigProblem]) -> ClusterSecret | None:
     if config.archive is None or config.archive.encrypt is None:
         return None
     try:
@@ -223,7 +231,7 @@ def _password_warning(secret: str) -> str:
     return ""
 
 
-def _listener_problems(
+def _listener_password_problems(
     key: str, password: Secret | None, origin: object
 ) -> Iterator[ConfigProblem]:
     """Yield the reason why a listener would refuse to store this password, if there is one."""
@@ -238,7 +246,7 @@ def _listener_problems(
         yield ConfigProblem(key=key, message=f"{origin}: {error}")
 
 
-def stored_key_problems(config: Config) -> Iterator[ConfigProblem]:
+def stored_cluster_key_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield a problem if the cluster key in data-dir is unusable.
 
     Without the key the node has no certificate, so the other members would not even send it the key
@@ -281,7 +289,7 @@ def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Conf
     """Return the problems with all secrets that a start would read, including the cluster key."""
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
-    problems += stored_key_problems(config)
+    problems += stored_cluster_key_problems(config)
     problems += _expiry_problems(credentials, now)
     problems += _source_tls_problems(config, now)
     if config.cluster_key_file is not None:
@@ -305,13 +313,13 @@ def _load_certificate_pair(
     cert, private = tls.cert, tls.key
 
     def read() -> CertificatePair:
-        pair = read_pair(cert, private)
+        pair = read_certificate_and_key(cert, private)
         if host:
             pair.check_host(host)
         return pair
 
     def invalid(pair: CertificatePair, now: datetime) -> str:
-        return pair.outdated(now) or pair.unfit_for_servers()
+        return pair.outdated(now) or pair.server_usage_problem()
 
     try:
         return ReloadedFiles(key, (cert, private), read, invalid)
@@ -326,7 +334,7 @@ def _peer_host(config: Config) -> str:
     return "" if address.is_wildcard else address.host
 
 
-def _authorities(
+def _load_ca_file(
     key: str,
     path: Path | None,
     problems: list[ConfigProblem],
@@ -381,7 +389,7 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProble
             if tls.ca is not None:
                 found.append(read_authorities(tls.ca))
             if tls.cert is not None and tls.key is not None:
-                found.append(read_pair(tls.cert, tls.key))
+                found.append(read_certificate_and_key(tls.cert, tls.key))
         except CertificateError as error:
             yield _certificate_problem(key, error)
             continue

@@ -5,24 +5,33 @@ Each function returns the reason for a message, or "" if it finds nothing.
 
 import re
 
-from kingbus.inputs.values import UNEXPANDED, has_variable
+from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE, has_unexpanded_variable
 
-_SPACES = "\u00a0\u2007\u202f\u3000"
-_ODD_SPACE = "has a non-breaking space; replace it with a plain one"
-_QUOTES = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
-_ODD_QUOTES = "has typographic quotes; replace them with plain ones"
-_INVISIBLE = (re.compile("[\u200b\u2060\ufeff\u00ad]"), "has an invisible character; type it again")
-_VALUE_FLAWS = (
-    (re.compile(f"^[{_SPACES}]|[{_SPACES}](#|$)"), _ODD_SPACE),
-    (re.compile(f"^[{_QUOTES}]"), _ODD_QUOTES),
-    _INVISIBLE,
+_NON_BREAKING_SPACES = "\u00a0\u2007\u202f\u3000"
+_NON_BREAKING_SPACE_MESSAGE = "has a non-breaking space; replace it with a plain one"
+_TYPOGRAPHIC_QUOTES = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
+_TYPOGRAPHIC_QUOTES_MESSAGE = "has typographic quotes; replace them with plain ones"
+_INVISIBLE_CHARACTER_CHECK = (
+    re.compile("[\u200b\u2060\ufeff\u00ad]"),
+    "has an invisible character; type it again",
 )
-_KEY_FLAWS = ((re.compile(f"[{_SPACES}]"), _ODD_SPACE), *_VALUE_FLAWS)
-_LINE_FLAWS = (
+_VALUE_TYPO_CHECKS = (
+    (
+        re.compile(f"^[{_NON_BREAKING_SPACES}]|[{_NON_BREAKING_SPACES}](#|$)"),
+        _NON_BREAKING_SPACE_MESSAGE,
+    ),
+    (re.compile(f"^[{_TYPOGRAPHIC_QUOTES}]"), _TYPOGRAPHIC_QUOTES_MESSAGE),
+    _INVISIBLE_CHARACTER_CHECK,
+)
+_KEY_TYPO_CHECKS = (
+    (re.compile(f"[{_NON_BREAKING_SPACES}]"), _NON_BREAKING_SPACE_MESSAGE),
+    *_VALUE_TYPO_CHECKS,
+)
+_LINE_TYPO_CHECKS = (
     (re.compile("\t"), "has a tab; YAML takes only spaces"),
-    *_KEY_FLAWS,
-    (re.compile(f"[{_QUOTES}]"), _ODD_QUOTES),
-    (re.compile(r"\$\{"), UNEXPANDED),
+    *_KEY_TYPO_CHECKS,
+    (re.compile(f"[{_TYPOGRAPHIC_QUOTES}]"), _TYPOGRAPHIC_QUOTES_MESSAGE),
+    (re.compile(r"\$\{"), UNEXPANDED_VARIABLE_MESSAGE),
     (re.compile(r"^\s*[\w-]+(:[^\s]|\s*=)"), "must be `key: value`, with a space after the colon"),
     (re.compile(r"^---"), "begins a second document; a file has one"),
     (re.compile(r"^```"), "is the fence of a Markdown code block; remove it"),
@@ -31,24 +40,28 @@ _LINE_FLAWS = (
 )
 
 
-def flaw_of(value: str) -> str:
+def find_typo_in_value(value: str) -> str:
     """Return a message if a configuration value has an unexpanded variable, typographic quotes or
     an invisible character, or else "".
     """
-    return UNEXPANDED if has_variable(value) else _first_flaw(_VALUE_FLAWS, value)
+    return (
+        UNEXPANDED_VARIABLE_MESSAGE
+        if has_unexpanded_variable(value)
+        else _first_matching_message(_VALUE_TYPO_CHECKS, value)
+    )
 
 
-def flaw_of_key(key: str) -> str:
+def find_typo_in_key(key: str) -> str:
     """Return a message if a configuration key has a hard-to-see character, such as a non-breaking
     space, or else "".
     """
-    return _first_flaw(_KEY_FLAWS, key)
+    return _first_matching_message(_KEY_TYPO_CHECKS, key)
 
 
-def flaw_of_line(line: str) -> str:
+def find_typo_in_line(line: str) -> str:
     """Return the likely cause of a YAML syntax error in this line, or ""."""
-    return _first_flaw(_LINE_FLAWS, line)
+    return _first_matching_message(_LINE_TYPO_CHECKS, line)
 
 
-def _first_flaw(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
+def _first_matching_message(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
     return next((message for pattern, message in flaws if pattern.search(text[:4096])), "")

@@ -11,8 +11,8 @@ from pydantic import (
     ValidationError,
 )
 
-from kingbus.config.constraints import conflicts
-from kingbus.config.messages import problems_of
+from kingbus.config.constraints import find_key_conflicts
+from kingbus.config.messages import validation_problems
 from kingbus.config.model import Config
 from kingbus.config.yaml_file import parse_yaml
 from kingbus.errors import ConfigError, ConfigProblem
@@ -22,7 +22,7 @@ from kingbus.inputs.text_files import TextFileError, read_text
 FILE_BYTES_MAX = 1 << 20
 
 # These valid values replace missing required keys, so that the other keys can still be checked.
-_STAND_INS: Mapping[str, object] = {
+_REQUIRED_KEY_PLACEHOLDERS: Mapping[str, object] = {
     "name": "stand-in",
     "peer-url": "http://127.0.0.1:1",
     "data-dir": "/nonexistent",
@@ -48,15 +48,17 @@ def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | Non
     try:
         config = Config.model_validate(sound, context=context)
     except ValidationError as error:
-        found.extend(problems_of(error))
+        found.extend(validation_problems(error))
         bad = {str(detail["loc"][0]) for detail in error.errors() if detail["loc"]}
         rest = {key: value for key, value in sound.items() if key not in bad}
-        stand_ins = {key: value for key, value in _STAND_INS.items() if key not in rest}
+        stand_ins = {
+            key: value for key, value in _REQUIRED_KEY_PLACEHOLDERS.items() if key not in rest
+        }
         bad |= stand_ins.keys()
         partial = Config.model_validate(rest | stand_ins, context=context)
     else:
         partial = config
-    found.extend(problem for keys, problem in conflicts(partial) if not bad & set(keys))
+    found.extend(problem for keys, problem in find_key_conflicts(partial) if not bad & set(keys))
     if check is not None:
         found.extend(each for each in check(partial) if each.key.partition(".")[0] not in bad)
     if found or config is None:

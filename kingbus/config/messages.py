@@ -8,15 +8,15 @@ from pydantic import ValidationError
 
 from kingbus.config.model import keys
 from kingbus.errors import ConfigProblem
-from kingbus.inputs.reasons import invalid_value
+from kingbus.inputs.reasons import describe_invalid_value
 from kingbus.inputs.values import may_hold_password
 
-_SECRET_KEY = re.compile(r"pass|secret|token|key|webhook", re.IGNORECASE)
-_KEY = re.compile(r"[\w.-]{0,64}")
+_SECRET_KEY_PATTERN = re.compile(r"pass|secret|token|key|webhook", re.IGNORECASE)
+_KEY_NAME_PATTERN = re.compile(r"[\w.-]{0,64}")
 _SHOWN_CHARACTERS_MAX = 200
 
 
-def problems_of(error: ValidationError) -> Iterator[ConfigProblem]:
+def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
     """Yield one problem for each error that pydantic has reported."""
     for detail in error.errors(include_url=False):
         path = [str(part) for part in detail["loc"]]
@@ -30,14 +30,14 @@ def problems_of(error: ValidationError) -> Iterator[ConfigProblem]:
                 yield ConfigProblem(key=key, message="must be a section of keys and values")
             case _:
                 got = _value_to_show(key, detail["input"])
-                yield ConfigProblem(key=key, message=invalid_value(detail), got=got)
+                yield ConfigProblem(key=key, message=describe_invalid_value(detail), got=got)
 
 
-def shown_key(key: str) -> str:
+def key_without_value(key: str) -> str:
     """Return a key for a message, cutting off a value that a missing space or colon joined to
     it.
     """
-    name = _KEY.match(key)
+    name = _KEY_NAME_PATTERN.match(key)
     assert name is not None
     return key if name[0] == key else f"{name[0]}..."
 
@@ -66,12 +66,14 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
         return ConfigProblem(key=".".join(section), message=message)
     else:
         hint = ""
-    return ConfigProblem(key=".".join([*section, shown_key(name)]), message=f"unknown key{hint}")
+    return ConfigProblem(
+        key=".".join([*section, key_without_value(name)]), message=f"unknown key{hint}"
+    )
 
 
 def _value_to_show(key: str, value: object) -> object:
     """Return the value to show in a problem, or None if it is no scalar or may be a secret."""
-    if _SECRET_KEY.search(key) or not isinstance(value, (str, int, float)):
+    if _SECRET_KEY_PATTERN.search(key) or not isinstance(value, (str, int, float)):
         return None
     if isinstance(value, str) and may_hold_password(value):
         return None

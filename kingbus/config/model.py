@@ -18,7 +18,7 @@ from pydantic import (
     model_validator,
 )
 
-from kingbus.config.flaws import flaw_of
+from kingbus.config.flaws import find_typo_in_value
 from kingbus.config.values import (
     GIGABYTE,
     Duration,
@@ -28,7 +28,7 @@ from kingbus.config.values import (
     Name,
     Text,
     read_addresses,
-    read_advertised,
+    read_advertised_address,
     read_archive_target,
     read_batch_interval,
     read_channel_name,
@@ -46,16 +46,16 @@ from kingbus.config.values import (
     read_peer_url,
     read_size,
     read_source_address,
-    read_start,
+    read_start_from,
     read_text,
     read_url,
     read_webhook,
 )
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address, Url, is_valid_host
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address, Url, is_valid_host
 from kingbus.inputs.values import parse_boolean, parse_choice
 from kingbus.problems import OTHER, Problem
 from kingbus.state.configuration import CHANNELS_MAX
-from kingbus.texts import UUID, matching
+from kingbus.texts import UUID, regex_validator
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
 # This is the smallest log segment file. Below it, nearly every entry would need a segment of its
@@ -67,7 +67,7 @@ RESERVE_BYTES_MAX = 1 << 50
 """The largest value of `reserve-data-size`, which exceeds any real log. The limit catches a value
 that was meant in bytes, since a number without a unit is in GB.
 """
-FILES_MIN_MAX = 1_000_000
+RETAINED_FILES_SETTING_MAX = 1_000_000
 # The default is the fastest zstd level, because higher levels save little with binary logs.
 ZSTD_LEVEL_DEFAULT = 1
 # Higher zstd levels are refused, because they need a hundred megabytes of memory.
@@ -111,7 +111,7 @@ class _Model(BaseModel):
         Fields of other types name their own parser.
         """
         for each in value if isinstance(value, list) else [value]:
-            if isinstance(each, str) and (flaw := flaw_of(each)):
+            if isinstance(each, str) and (flaw := find_typo_in_value(each)):
                 raise ValueError(flaw)
         annotation = cls.model_fields[info.field_name or ""].annotation
         if annotation is bool:
@@ -181,8 +181,8 @@ class SourceSection(_Model):
     password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     semi_sync: bool = False
     server_id: Annotated[Integer, Field(ge=0, le=0xFFFFFFFF)] = 0
-    server_uuid: Annotated[str, AfterValidator(matching(rf"|{UUID}", "a UUID"))] = ""
-    start_from: Annotated[str, BeforeValidator(read_start)] = "earliest"
+    server_uuid: Annotated[str, AfterValidator(regex_validator(rf"|{UUID}", "a UUID"))] = ""
+    start_from: Annotated[str, BeforeValidator(read_start_from)] = "earliest"
     mode: Literal["gtid", "position"] = "gtid"
     flavor: Literal["auto", "mysql", "mariadb"] = "auto"
     compression: Literal["none", "zlib", "zstd"] = "none"
@@ -202,7 +202,7 @@ class ServerSection(_Model):
     addr: Annotated[Address | None, BeforeValidator(read_listener_address)] = None
     user: Text = ""
     password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
-    advertise: Annotated[Address | None, BeforeValidator(read_advertised)] = None
+    advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
     wait_for_catch_up: Duration = 30.0
     version: Annotated[str, BeforeValidator(read_text), Field(max_length=60)] = ""
     # This key is accepted but has no effect any more.
@@ -216,7 +216,7 @@ class ChannelServerSection(_Model):
     addr: Annotated[Address, BeforeValidator(read_listener_address)]
     user: Text
     password_file: Annotated[Path, BeforeValidator(read_path)]
-    advertise: Annotated[Address | None, BeforeValidator(read_advertised)] = None
+    advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
 
 
 class ChannelSection(_Model):
@@ -235,7 +235,7 @@ class RetainSection(_Model):
     keep_for: Annotated[float | None, BeforeValidator(read_optional_duration)] = Field(
         default=None, alias="for"
     )
-    files_min: Annotated[Integer, Field(ge=1, le=FILES_MIN_MAX)] = 1
+    files_min: Annotated[Integer, Field(ge=1, le=RETAINED_FILES_SETTING_MAX)] = 1
     replicas_for: DurationWithUnit = 86400.0
 
 
@@ -384,7 +384,7 @@ class Config(_Model):
         return own or self.tls.source or TlsOptions()
 
     @property
-    def admin_listen(self) -> Address:
+    def admin_listen_address(self) -> Address:
         """The address where the admin API listens. Without authentication, that is only
         loopback.
         """
@@ -412,10 +412,10 @@ class Config(_Model):
         """
         protect = "set auth.token-file or auth.accounts"
         restart = "then restart the members one at a time"
-        if self.admin_listen != self.admin_url.address:
+        if self.admin_listen_address != self.admin_url.address:
             text = (
                 f"admin-url: without auth.token-file or auth.accounts the admin API listens on "
-                f"{self.admin_listen} only (auth.insecure: true opens it to everybody)"
+                f"{self.admin_listen_address} only (auth.insecure: true opens it to everybody)"
             )
             yield Problem(code=OTHER, text=text, action=f"{protect}, {restart}")
         own = dict(self.initial_cluster).get(self.name, ())
@@ -428,7 +428,9 @@ class Config(_Model):
         for source in filter(None, (self.source, *(each.source for each in self.channels))):
             for address in source.addrs:
                 if not is_valid_host(address.host):
-                    yield Problem(code=OTHER, text=f"source.addrs: {address}: {IMPOSSIBLE_HOST}")
+                    yield Problem(
+                        code=OTHER, text=f"source.addrs: {address}: {INVALID_HOST_MESSAGE}"
+                    )
         if self.peer_tls.mode == "disabled":
             text = "tls.peer: what the members send each other is not encrypted"
             yield Problem(code=OTHER, text=text)

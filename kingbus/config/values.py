@@ -13,9 +13,9 @@ from pydantic import (
 
 from kingbus.errors import ConfigError
 from kingbus.inputs.addresses import (
-    IMPOSSIBLE_HOST,
-    LISTENER_PORT,
-    METRICS_PORT,
+    DEFAULT_LISTENER_PORT,
+    DEFAULT_METRICS_PORT,
+    INVALID_HOST_MESSAGE,
     SOURCE_PORT,
     Address,
     Url,
@@ -29,17 +29,17 @@ from kingbus.inputs.values import (
     parse_choice,
     parse_integer,
     parse_list,
-    quoted,
+    quote_unless_password,
 )
-from kingbus.log import LEVELS
+from kingbus.log import LOG_LEVELS
 from kingbus.membership.cluster import parse_initial_cluster
 from kingbus.membership.errors import MembershipError
-from kingbus.membership.member import check_name
+from kingbus.membership.member import check_member_name
 from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS
 
 GIGABYTE = 1 << 30
 SIZE_BYTES_MAX = 1 << 60
-_HOST = r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}"
+_HOST_PATTERN = r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}"
 
 Members = tuple[tuple[str, tuple[str, ...]], ...]
 
@@ -54,7 +54,7 @@ def read_text(value: object) -> str:
 def read_name(value: object) -> str:
     text = read_text(value)
     try:
-        check_name(text)
+        check_member_name(text)
     except MembershipError as error:
         raise ValueError(error.explain()) from None
     return text
@@ -105,7 +105,9 @@ def read_channel_name(value: object) -> str:
     return text
 
 
-def _address(value: object, *, port: int, listens: bool = False, any_host: bool = False) -> Address:
+def _read_address(
+    value: object, *, port: int, listens: bool = False, any_host: bool = False
+) -> Address:
     if not isinstance(value, Address):
         value = Address.entered(read_text(value), port=port, listens=listens)
     if not any_host:
@@ -113,27 +115,27 @@ def _address(value: object, *, port: int, listens: bool = False, any_host: bool 
     return value
 
 
-def _with_port(address: Address) -> Address:
+def _require_port(address: Address) -> Address:
     if address.port == 0:
         raise ValueError("needs a port")
     return address
 
 
 def read_metrics_address(value: object) -> Address:
-    return _address(value, port=METRICS_PORT, listens=True)
+    return _read_address(value, port=DEFAULT_METRICS_PORT, listens=True)
 
 
 def read_listener_address(value: object) -> Address:
-    return _with_port(_address(value, port=LISTENER_PORT, listens=True))
+    return _require_port(_read_address(value, port=DEFAULT_LISTENER_PORT, listens=True))
 
 
 def read_source_address(value: object, *, any_host: bool = False) -> Address:
     if isinstance(value, list) or (isinstance(value, str) and "," in value):
         raise ValueError("must be one HOST:PORT; several go into addrs")
-    return _with_port(_address(value, port=SOURCE_PORT, any_host=any_host))
+    return _require_port(_read_address(value, port=SOURCE_PORT, any_host=any_host))
 
 
-def read_advertised(value: object) -> Address | None:
+def read_advertised_address(value: object) -> Address | None:
     """Read an advertised `HOST:PORT`. `HOST` alone gets port 0, which means the listener's port."""
     if value is None or value == "":
         return None
@@ -141,15 +143,15 @@ def read_advertised(value: object) -> Address | None:
     is_host = ":" not in text or text.endswith("]") or (text.count(":") > 1 and text[0] != "[")
     if is_host:
         text = f"[{text.strip('[]')}]:0" if ":" in text else f"{text}:0"
-    address = _address(text, port=0)
-    if not re.fullmatch(_HOST, address.host):
+    address = _read_address(text, port=0)
+    if not re.fullmatch(_HOST_PATTERN, address.host):
         raise ValueError("must be HOST or HOST:PORT")
     if address.is_wildcard:
         raise ValueError("must be an address that replicas can reach, not a wildcard")
     return address
 
 
-def _with_valid_host(url: Url) -> Url:
+def _require_valid_host(url: Url) -> Url:
     check_host(url.address.host)
     return url
 
@@ -158,7 +160,7 @@ def read_url(value: object) -> Url:
     return (
         value
         if isinstance(value, Url)
-        else _with_valid_host(Url.parse(read_text(value), secure=True))
+        else _require_valid_host(Url.parse(read_text(value), secure=True))
     )
 
 
@@ -166,8 +168,8 @@ def read_hosts(value: object) -> tuple[str, ...]:
     """Read host names and addresses from a list, or from one text with commas between them."""
     hosts = tuple(parse_list(value))
     for host in hosts:
-        if not re.fullmatch(_HOST, host) or not is_valid_host(host):
-            raise ValueError(f"{quoted(host)} is not a host name or an address")
+        if not re.fullmatch(_HOST_PATTERN, host) or not is_valid_host(host):
+            raise ValueError(f"{quote_unless_password(host)} is not a host name or an address")
     return hosts
 
 
@@ -175,7 +177,7 @@ def read_peer_url(value: object, info: ValidationInfo) -> Url:
     """Read `peer-url`. A joining node may give a wildcard, since the cluster sees its address."""
     if isinstance(value, Url):
         return value
-    return _with_valid_host(
+    return _require_valid_host(
         Url.parse(read_text(value), wildcard=bool((info.context or {}).get("joins")))
     )
 
@@ -225,7 +227,7 @@ def read_initial_cluster(value: object) -> Members:
     """Read pairs of name and URLs from `name=url,name=url`, a list, or a section `name: url`."""
     if value in ("", []):
         return ()
-    parts = [each for part in _member_parts(value) for each in parse_list(part)]
+    parts = [each for part in _flatten_member_entries(value) for each in parse_list(part)]
     if any("@" in part.partition("://")[2] or ("@" in part and "=" not in part) for part in parts):
         raise ValueError("each part is name=http://HOST:PORT, without a user or a password")
     try:
@@ -240,23 +242,23 @@ def read_initial_cluster(value: object) -> Members:
         raise ValueError("; ".join(problems)) from None
     for url in (url for _, urls in members for url in urls):
         if not is_valid_host(Url.parse(url).address.host):
-            raise ValueError(f"{url}: {IMPOSSIBLE_HOST}")
+            raise ValueError(f"{url}: {INVALID_HOST_MESSAGE}")
     return members
 
 
-def _member_parts(value: object) -> list[object]:
+def _flatten_member_entries(value: object) -> list[object]:
     if isinstance(value, dict):
         return [f"{name}={url}" for name, urls in value.items() for url in parse_list(urls)]
     if isinstance(value, list):
-        return [part for each in value for part in _member_parts(each)]
+        return [part for each in value for part in _flatten_member_entries(each)]
     return [value]
 
 
 def read_log_level(value: object) -> str:
-    return parse_choice(value, tuple(LEVELS))
+    return parse_choice(value, tuple(LOG_LEVELS))
 
 
-def read_start(value: object) -> str:
+def read_start_from(value: object) -> str:
     """Read `start-from`: `earliest` or `now` in any case, or a GTID set or file name unchanged."""
     text = read_text(value)
     return text.lower() if text.lower() in {"earliest", "now"} else text

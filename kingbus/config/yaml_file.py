@@ -9,16 +9,16 @@ import re
 
 import yaml
 
-from kingbus.config.flaws import flaw_of_key, flaw_of_line
-from kingbus.config.messages import shown_key
+from kingbus.config.flaws import find_typo_in_key, find_typo_in_line
+from kingbus.config.messages import key_without_value
 from kingbus.errors import ConfigError, ConfigProblem
-from kingbus.inputs.values import UNEXPANDED
+from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE
 
 # The number of YAML nodes is limited, because a few nested aliases can expand to billions of nodes.
-_NODES_MAX = 20_000
-_DEPTH_MAX = 20
-_NULLS = frozenset({"", "~", "null", "Null", "NULL"})
-_TAGS = frozenset(
+_YAML_NODES_MAX = 20_000
+_YAML_DEPTH_MAX = 20
+_YAML_NULL_SPELLINGS = frozenset({"", "~", "null", "Null", "NULL"})
+_ALLOWED_YAML_TAGS = frozenset(
     f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map")
 )
 
@@ -32,7 +32,7 @@ def parse_yaml(text: str) -> object:
         raise ConfigError([_syntax_problem(text, marks or [0])]) from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position)
-        raise _refusal(line, "has a control character") from None
+        raise _line_error(line, "has a control character") from None
     except (yaml.YAMLError, ValueError, OverflowError, RecursionError):
         raise ConfigError([ConfigProblem(key="the file", message="not valid YAML")]) from None
     return _Document().value(root, 0) if root is not None else None
@@ -46,14 +46,14 @@ def _syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
     lines = [re.sub(r"(^| )#.*", "", line) for line in text.split("\n")]
     before = [at for at, line in enumerate(lines[: marks[0]]) if line.strip()][-1:]
     for at in (*marks, *before):
-        if at < len(lines) and (flaw := flaw_of_line(lines[at])):
+        if at < len(lines) and (flaw := find_typo_in_line(lines[at])):
             return ConfigProblem(key=f"line {at + 1}", message=f"not valid YAML: {flaw}")
     begin = f", from line {marks[-1] + 1} on" if marks[-1] != marks[0] else ""
     message = f"not valid YAML: check indentation, colons, quotes and brackets{begin}"
     return ConfigProblem(key=f"line {marks[0] + 1}", message=message)
 
 
-def _refusal(line: int, message: str) -> ConfigError:
+def _line_error(line: int, message: str) -> ConfigError:
     return ConfigError([ConfigProblem(key=f"line {line + 1}", message=message)])
 
 
@@ -65,18 +65,18 @@ class _Document:
 
     def value(self, node: yaml.Node, depth: int) -> object:
         self._nodes += 1
-        if self._nodes > _NODES_MAX or depth > _DEPTH_MAX:
-            raise _refusal(node.start_mark.line, "is nested too deeply or has too many values")
-        if node.tag not in _TAGS:
-            raise _refusal(node.start_mark.line, "has a value that begins with `!`; quote it")
+        if self._nodes > _YAML_NODES_MAX or depth > _YAML_DEPTH_MAX:
+            raise _line_error(node.start_mark.line, "is nested too deeply or has too many values")
+        if node.tag not in _ALLOWED_YAML_TAGS:
+            raise _line_error(node.start_mark.line, "has a value that begins with `!`; quote it")
         if isinstance(node, yaml.MappingNode):
-            return self._mapping(node, depth + 1)
+            return self._convert_mapping(node, depth + 1)
         if isinstance(node, yaml.SequenceNode):
             return [self.value(each, depth + 1) for each in node.value]
         assert isinstance(node, yaml.ScalarNode)
-        return None if node.style is None and node.value in _NULLS else node.value
+        return None if node.style is None and node.value in _YAML_NULL_SPELLINGS else node.value
 
-    def _mapping(self, node: yaml.MappingNode, depth: int) -> dict[str, object]:
+    def _convert_mapping(self, node: yaml.MappingNode, depth: int) -> dict[str, object]:
         found: dict[str, object] = {}
         merged: dict[str, object] = {}
         lines: dict[str, int] = {}
@@ -86,12 +86,14 @@ class _Document:
             # whose key is a mapping.
             if not isinstance(key, str):
                 is_template = isinstance(key_node, yaml.MappingNode)
-                raise _refusal(line, UNEXPANDED if is_template else "has a list as a key")
-            if flaw := flaw_of_key(key):
-                raise _refusal(line, flaw)
+                raise _line_error(
+                    line, UNEXPANDED_VARIABLE_MESSAGE if is_template else "has a list as a key"
+                )
+            if flaw := find_typo_in_key(key):
+                raise _line_error(line, flaw)
             if key in lines:
                 first = f"first in line {lines[key] + 1}"
-                raise _refusal(line, f"the key {shown_key(key)} is given twice, {first}")
+                raise _line_error(line, f"the key {key_without_value(key)} is given twice, {first}")
             lines[key] = line
             value = self.value(value_node, depth)
             if key != "<<":
@@ -99,6 +101,6 @@ class _Document:
                 continue
             for section in value if isinstance(value, list) else [value]:
                 if not isinstance(section, dict):
-                    raise _refusal(line, "`<<` takes a section or a list of sections")
+                    raise _line_error(line, "`<<` takes a section or a list of sections")
                 merged = section | merged
         return merged | found

@@ -11,7 +11,7 @@ from kingbus.daemon.new_voter import NewVoterCheck
 from kingbus.daemon.tls.peer_trust import PeerTrust
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.command import ADVERTISED_VERSION
+from kingbus.state.command import ADVERTISED_ADDRESS_VERSION
 
 
 class OwnAttributes:
@@ -68,10 +68,10 @@ class OwnAttributes:
             peer_tls=(
                 self._encrypts
                 and self._keys.secret is not None
-                and self._peer_trust.announces(self._fixed.member_id)
+                and self._peer_trust.should_announce_tls(self._fixed.member_id)
             ),
             key_ids=self._keys.key_ids if version >= KEY_IDS_VERSION else [],
-            advertised=self._channels.advertised() if version >= ADVERTISED_VERSION else [],
+            advertised=self._channels.advertised() if version >= ADVERTISED_ADDRESS_VERSION else [],
             authentication=self._authentication.announcement(),
         )
         attributes.MergeFrom(self._fixed)

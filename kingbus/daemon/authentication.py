@@ -13,11 +13,15 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.accounts.token_verifiers import verifier_of
+from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import packed, unpacked
-from kingbus.admin.status.open_members import Openness, mixed_warning, probe
-from kingbus.beat import next_beat
+from kingbus.admin.status.open_members import (
+    AdminApiAuthState,
+    mixed_auth_warning,
+    probe_auth_requirement,
+)
+from kingbus.beat import next_aligned_time
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.errors import KingbusError
@@ -25,17 +29,21 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb.command_pb2 import Authentication
 from kingbus.problems import Problem
-from kingbus.state.authentication import AUTHENTICATION_VERSION, cluster_authentication, to_announce
+from kingbus.state.authentication import (
+    AUTHENTICATION_VERSION,
+    build_auth_announcement,
+    cluster_authentication,
+)
 from kingbus.transport.call import CallReply
 
 _log = log.get_logger("admin")
 
-CALL_METHOD: Final = "authentication"
+AUTH_CALL_METHOD: Final = "authentication"
 CALL_SECONDS_MAX: Final = 1.0
 POLL_SECONDS: Final = 0.5
-UPGRADE_SECONDS: Final = 5.0
+UPGRADE_POLL_SECONDS: Final = 5.0
 """The interval at which peers are polled while any member runs an earlier version."""
-WAIT_SECONDS_MAX: Final = 5.0
+REQUEST_WAIT_SECONDS_MAX: Final = 5.0
 """How long an API request waits for a new member to learn whether credentials are required."""
 
 
@@ -70,7 +78,7 @@ class ClusterAuthentication:
         self._has_asked = False
         self._has_answer = False
         self._news = trio.Event()
-        self._openness: dict[int, Openness] = {}
+        self._openness: dict[int, AdminApiAuthState] = {}
         self._has_met_older = False
 
     def load(self, credentials: Credentials, *, cluster_id: int) -> None:
@@ -79,7 +87,9 @@ class ClusterAuthentication:
         salt = b"kingbus token %x" % cluster_id
         for token, only_reads in ((credentials.token, False), (credentials.read_token, True)):
             if token is not None:
-                made = verifier_of(token.reveal().encode(), salt=salt, only_reads=only_reads)
+                made = make_token_verifier(
+                    token.reveal().encode(), salt=salt, only_reads=only_reads
+                )
                 self._configured.tokens.append(made)
 
     def announcement(self) -> Authentication | None:
@@ -96,7 +106,7 @@ class ClusterAuthentication:
         all_are_known = state.has_identity or present <= state.members.keys()
         if not own.HasField("authentication") and (self._is_upgrading or not all_are_known):
             return None
-        return to_announce(self._id, self._configured, state.members, present)
+        return build_auth_announcement(self._id, self._configured, state.members, present)
 
     def newest(self) -> tuple[int, Authentication]:
         """Return a Raft log index, and the credentials that the admin API requires as of that
@@ -115,10 +125,10 @@ class ClusterAuthentication:
 
         Raises UnavailableError if this member has not found out within WAIT_SECONDS_MAX.
         """
-        with trio.move_on_after(WAIT_SECONDS_MAX):
-            while not self._has_asked or self._is_undecided:
+        with trio.move_on_after(REQUEST_WAIT_SECONDS_MAX):
+            while not self._has_asked or self._is_requirement_undecided:
                 await self._news.wait()
-        if self._is_undecided:
+        if self._is_requirement_undecided:
             raise UnavailableError(
                 "this member does not know yet whether its cluster requires credentials",
                 hint="this member must first reach another member; meanwhile, ask another member",
@@ -128,8 +138,8 @@ class ClusterAuthentication:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem during an upgrade if only some of the members require credentials yet."""
         if self._is_upgrading:
-            known = self._openness | {self._id: _openness(self._configured.required)}
-            if text := mixed_warning(
+            known = self._openness | {self._id: _auth_mode_label(self._configured.required)}
+            if text := mixed_auth_warning(
                 {each.name: known.get(each.id) for each in self._view.cluster()}
             ):
                 yield Problem(code="auth-mixed", text=text)
@@ -138,7 +148,11 @@ class ClusterAuthentication:
         """Answer a peer that asks which credentials the cluster requires."""
         del caller, body
         index, required = self.newest()
-        answer = {"index": index, "is_known": self._is_known, "own": self._configured.required}
+        answer = {
+            "index": index,
+            "is_known": self._is_requirement_known,
+            "own": self._configured.required,
+        }
         return json.dumps(answer | {"cluster": packed(required)}).encode()
 
     async def run(self) -> None:
@@ -152,27 +166,27 @@ class ClusterAuthentication:
             is_behind = self._view.is_behind() or self._is_far_behind()
             if probes or (is_open and (not self._has_answer or is_behind)):
                 async with trio.open_nursery() as nursery:
-                    for member in self._others():
+                    for member in self._other_members():
                         nursery.start_soon(partial(self._ask, member, probes=probes))
             if probes:
-                next_probe = trio.current_time() + UPGRADE_SECONDS
+                next_probe = trio.current_time() + UPGRADE_POLL_SECONDS
             self._has_asked = True
-            self._notify()
+            self._wake_waiting_requests()
             if is_open and was_required != self.newest()[1].required:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
                 _log.info(f"requests need {needed}, as the cluster has decided")
-            await trio.sleep_until(next_beat(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
     async def _ask(self, member: Member, *, probes: bool) -> None:
         try:
             with trio.fail_after(CALL_SECONDS_MAX):
-                reply = await self._call(member.id, CALL_METHOD)
+                reply = await self._call(member.id, AUTH_CALL_METHOD)
         except (KingbusError, trio.TooSlowError):
             return
         if reply.status == 200:
             answer = json.loads(reply.body)
-            self._openness[member.id] = _openness(answer["own"])
+            self._openness[member.id] = _auth_mode_label(answer["own"])
             self._has_answer |= answer["is_known"]
             if answer["index"] > self._heard[0]:
                 self._heard = answer["index"], unpacked(answer["cluster"], Authentication())
@@ -181,25 +195,28 @@ class ClusterAuthentication:
         elif reply.status == 404:
             self._has_answer = self._has_met_older = True
             if probes:
-                await self._probe(member)
+                await self._probe_older_member(member)
 
-    async def _probe(self, member: Member) -> None:
+    async def _probe_older_member(self, member: Member) -> None:
         announced = self._view.state().members.get(member.id)
         if announced is not None and announced.admin_urls and member.peer_urls:
             found = await trio.to_thread.run_sync(
-                probe, announced.admin_urls[0], member.peer_urls[0], abandon_on_cancel=True
+                probe_auth_requirement,
+                announced.admin_urls[0],
+                member.peer_urls[0],
+                abandon_on_cancel=True,
             )
             if found is not None:
                 self._openness[member.id] = found
 
-    def _notify(self) -> None:
+    def _wake_waiting_requests(self) -> None:
         self._news.set()
         self._news = trio.Event()
 
     def _member_ids(self) -> set[int]:
         return {each.id for each in self._view.cluster()}
 
-    def _others(self) -> list[Member]:
+    def _other_members(self) -> list[Member]:
         cluster, foreseen = self._view.cluster(), self._foreseen
         if foreseen is not None and foreseen.index > cluster.index:
             cluster = foreseen
@@ -210,13 +227,13 @@ class ClusterAuthentication:
         return self._view.state().lowest_version(self._member_ids()) < AUTHENTICATION_VERSION
 
     @property
-    def _is_undecided(self) -> bool:
+    def _is_requirement_undecided(self) -> bool:
         """Whether this member cannot tell yet if authentication is required.
 
         In a new cluster, that is also the case while a peer that requires credentials has not
         announced so in the log.
         """
-        if not self._is_known:
+        if not self._is_requirement_known:
             return True
         announced = self._view.state().members
         versions = [
@@ -230,17 +247,17 @@ class ClusterAuthentication:
         return not self.newest()[1].required and any(
             self._openness.get(each.id) == "protected"
             and not (each.id in announced and announced[each.id].HasField("authentication"))
-            for each in self._others()
+            for each in self._other_members()
         )
 
     @property
-    def _is_known(self) -> bool:
+    def _is_requirement_known(self) -> bool:
         """Whether this member's knowledge of the required credentials is recent enough to use.
 
         Once a member has applied its own attributes, it has also applied everything that was
         decided before it joined.
         """
-        if self._has_answer or not self._others():
+        if self._has_answer or not self._other_members():
             return True
         if self._is_far_behind():
             return False
@@ -249,5 +266,5 @@ class ClusterAuthentication:
         return not self._has_joined and not self._view.is_behind()
 
 
-def _openness(is_required: bool) -> Openness:
+def _auth_mode_label(is_required: bool) -> AdminApiAuthState:
     return "protected" if is_required else "open"

@@ -2,7 +2,7 @@
 
 from kingbus.daemon.disk import NodeDisk
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.health.member_warnings import stalled_disk
+from kingbus.health.member_warnings import warn_if_disk_stalls
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.retention.purger import Purger
 
@@ -41,7 +41,7 @@ class Capacity:
         """Return the reason why the disk accepts no writes, or an empty string if it accepts
         them.
         """
-        return self._room.reason or stalled_disk(self._node.writing_seconds)
+        return self._room.reason or warn_if_disk_stalls(self._node.writing_seconds)
 
     def is_stuck(self) -> bool:
         """Return whether a disk fault or a snapshot keeps new transactions from this node's
@@ -50,4 +50,4 @@ class Capacity:
         return bool(self.disk_fault()) or self._node.status().is_installing
 
     def _has_purged_all(self) -> bool:
-        return self._purger.has_purged_all
+        return self._purger.has_nothing_left_to_purge

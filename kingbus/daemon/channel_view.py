@@ -10,7 +10,7 @@ from kingbus.daemon.channels import Channels
 from kingbus.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.replicas.attempts import Attempt
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.retention.departures import Departure
+from kingbus.retention.departures import ReplicaDisconnect
 
 
 class ChannelView:
@@ -39,7 +39,7 @@ class ChannelView:
             if (source := channel.state.source_config) is not None:
                 yield source.tls
 
-    def default_quiet_at(self) -> float | None:
+    def default_source_quiet_at(self) -> float | None:
         """Return the time at which the default channel's source was last known to have nothing more
         to send. See `Receiver.quiet_at`.
         """
@@ -59,7 +59,7 @@ class ChannelView:
         """Return the address that each channel advertises to replicas, where one is configured."""
         return [address for each in self.all() if (address := each.advertised) is not None]
 
-    def default_dumped_files(self) -> Iterator[str]:
+    def default_channel_files_in_use(self) -> Iterator[str]:
         """Return the binlog files that the default channel's replicas are reading."""
         return (file for _, file in self._channels().default.server.reading())
 
@@ -80,10 +80,10 @@ class ChannelView:
         for channel in self.all():
             yield from channel.server.attempts.all(trio.current_time())
 
-    def take_departures(self) -> Iterator[tuple[int, Departure]]:
+    def take_ended_dumps(self) -> Iterator[tuple[int, ReplicaDisconnect]]:
         """Yield the channel number and details of each dump that has ended since the last call."""
         for channel in self.all():
-            for each in channel.server.take_left():
+            for each in channel.server.pop_ended_dumps():
                 yield channel.number, each
 
     # --- actions --------------------------------------------------------------------------------
@@ -98,13 +98,13 @@ class ChannelView:
     async def reseal_passwords(self) -> None:
         """Encrypt every source's stored password again, with the current cluster key."""
         for channel in self.all():
-            await channel.source.stored.reseal_password()
+            await channel.source.stored.reencrypt_password()
 
-    async def use_passwords(self, credentials: Credentials) -> list[str]:
+    async def apply_reloaded_passwords(self, credentials: Credentials) -> list[str]:
         """Apply reloaded passwords, and return a warning for each password that is not used."""
         unused: list[str] = []
         for channel in self.all():
-            channel.give_passwords(credentials)
+            channel.set_configured_passwords(credentials)
             await channel.store_changed_passwords()
             unused += channel.password_differences()
         return unused

@@ -19,15 +19,15 @@ from typing import Final
 import trio
 
 from kingbus import log, metrics
-from kingbus.daemon.channel import Channel, Others
+from kingbus.daemon.channel import Channel, OtherChannelsGetter
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.relays import Relays
 
 _log = log.get_logger("daemon")
 
-DEFAULT: Final = ""
+DEFAULT_CHANNEL_NAME: Final = ""
 """The default channel's name."""
-RESTART_SECONDS: Final = 5.0
+CHANNEL_RESTART_SECONDS: Final = 5.0
 """The delay before a failed channel restarts: short, but long enough not to flood the log."""
 
 
@@ -42,14 +42,14 @@ class Channels:
         self,
         *,
         relays: Relays,
-        build: Callable[[str, ChannelLog, Others], Channel],
+        build: Callable[[str, ChannelLog, OtherChannelsGetter], Channel],
         changed: Callable[[], trio.Event],
     ) -> None:
         self._relays = relays
         self._build = build
         self._changed = changed
-        self.default = build(DEFAULT, relays.default, self._named)
-        self._channels = {DEFAULT: self.default}
+        self.default = build(DEFAULT_CHANNEL_NAME, relays.default, self._named_channels)
+        self._channels = {DEFAULT_CHANNEL_NAME: self.default}
         self._served: Mapping[str, ChannelLog] = {}
 
     def all(self) -> Mapping[str, Channel]:
@@ -60,10 +60,10 @@ class Channels:
         """
         named = self._relays.named
         if named != self._served:
-            channels = {DEFAULT: self.default}
+            channels = {DEFAULT_CHANNEL_NAME: self.default}
             for name in self._served:
                 if named.get(name) is not self._served[name]:
-                    metrics.forget_channel(name)
+                    metrics.remove_channel_metrics(name)
             for name, relay in named.items():
                 is_there = name in self._served and self._served[name] is relay
                 channels[name] = (
@@ -72,7 +72,7 @@ class Channels:
             self._channels, self._served = channels, named
         return self._channels
 
-    def _named(self) -> Mapping[str, Channel]:
+    def _named_channels(self) -> Mapping[str, Channel]:
         return {name: each for name, each in self.all().items() if each is not self.default}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -92,7 +92,9 @@ class Channels:
                         scope = running[channel] = trio.CancelScope()
                         is_default = channel is self.default
                         run = (
-                            channel.run if is_default else partial(self._run_named, channel, scope)
+                            channel.run
+                            if is_default
+                            else partial(self._run_named_channel, channel, scope)
                         )
                         await nursery.start(run)
                 task_status.started()
@@ -100,7 +102,7 @@ class Channels:
                 await next_change.wait()
 
     @staticmethod
-    async def _run_named(
+    async def _run_named_channel(
         channel: Channel,
         scope: trio.CancelScope,
         *,
@@ -117,7 +119,7 @@ class Channels:
                     _log.exception("a channel failed and is restarted", channel=channel.name)
                     task_status.started()
                     task_status = trio.TASK_STATUS_IGNORED
-                    await trio.sleep(RESTART_SECONDS)
+                    await trio.sleep(CHANNEL_RESTART_SECONDS)
 
     @staticmethod
     async def _end(channel: Channel, scope: trio.CancelScope) -> None:

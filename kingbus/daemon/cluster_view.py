@@ -43,7 +43,7 @@ class ClusterView:
         """
         return self._node.status().is_installing
 
-    def knows_versions(self) -> bool:
+    def knows_member_versions(self) -> bool:
         """Return whether this node knows the version of every running member. Without a leader, the
         answer is False.
         """
@@ -51,7 +51,7 @@ class ClusterView:
         up = {status.leader_id, *status.up}
         return bool(status.leader_id) and all(map(self.took_part, up))
 
-    def members_before(self, version: int) -> list[str]:
+    def members_below_version(self, version: int) -> list[str]:
         """Return the names of the members whose announced log version is lower than `version`."""
         state = self._relays.state
         known = (member for member in self._node.cluster if member.id in state.members)

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kingbus.state.retention import Usage, index_share
+from kingbus.state.retention import Usage, compute_database_budget
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
 from kingbus.threads import Threads
 
-DECAY: Final = 0.9995
+PEAK_SIZE_DECAY_FACTOR: Final = 0.9995
 """The factor applied to the index's recorded peak size at each measurement. It halves the peak in
 twenty minutes.
 """
-HEADROOM: Final = 8
+INDEX_HEADROOM_DIVISOR: Final = 8
 """The index's minimum share, divided by this number, is kept free above the recorded peak size."""
 
 
@@ -38,7 +38,7 @@ class NodeDisk:
         self._database = database
         self._runner = runner
         self._exceeds = exceeds
-        self._share = index_share(store.reserve_bytes)
+        self._share = compute_database_budget(store.reserve_bytes)
         self._most = 0.0
         self._is_catching_up = False
         # This is the first index and the size of the last log segment when the catch-up ended.
@@ -65,7 +65,7 @@ class NodeDisk:
         if self._caught_up_at is None or not self._store.has_room(0):
             return 0
         start, size = self._caught_up_at
-        left = usage.segment_bytes - max(0, usage.written_from(start) - size)
+        left = usage.segment_bytes - max(0, usage.count_unpacked_bytes_from(start) - size)
         if left <= 0 or start < usage.starts[0]:
             self._caught_up_at = None
             return 0
@@ -90,7 +90,7 @@ class NodeDisk:
     def held_bytes(self) -> int:
         """Return the disk space that the log and the index use or have reserved."""
         usage = self.usage()
-        return (usage.footprint if usage.sizes else 0) + usage.index_bytes
+        return (usage.allocated_disk_bytes if usage.sizes else 0) + usage.index_bytes
 
     def is_full(self, pending_bytes: int, *, only_open_left: Callable[[], bool]) -> bool:
         """Return whether the reserve is full, counting `pending_bytes` of unwritten proposals.
@@ -110,5 +110,9 @@ class NodeDisk:
             return  # Ignore a disk error here, because the next write to the log reports it.
         # Do not remember the index's peak size during a catch-up, which writes much faster than
         # normal operation.
-        self._most = max(float(taken), 0.0 if self._is_catching_up else self._most * DECAY)
-        self._store.index_bytes = max(self._share, int(self._most) + self._share // HEADROOM)
+        self._most = max(
+            float(taken), 0.0 if self._is_catching_up else self._most * PEAK_SIZE_DECAY_FACTOR
+        )
+        self._store.index_bytes = max(
+            self._share, int(self._most) + self._share // INDEX_HEADROOM_DIVISOR
+        )

@@ -15,11 +15,11 @@ from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import Access, Fitness
-from kingbus.storage.damage import Damages
+from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "fitness"
-ANSWER_SECONDS: Final = 0.35
+FITNESS_CALL_METHOD: Final = "fitness"
+SOURCE_ANSWER_SECONDS: Final = 0.35
 """How long a voter waits for a source to answer. The leader tries twice, so it wins a close
 race.
 """
@@ -34,13 +34,13 @@ class Duties:
         transport: Transport,
         room: DiskSpaceMonitor,
         channels: ChannelView,
-        damages: Damages,
+        damages: DamagedSegmentTracker,
     ) -> None:
         self._damages = damages
         self._transport = transport
         self._room = room
         self._channels = channels
-        transport.register(CALL_METHOD, self._handle_call)
+        transport.register(FITNESS_CALL_METHOD, self._handle_call)
 
     def troubles(self) -> set[str]:
         found = {
@@ -56,7 +56,7 @@ class Duties:
         async def ask(member_id: int) -> None:
             others[member_id] = await self._ask(member_id)
 
-        with trio.move_on_after(2 * ANSWER_SECONDS):
+        with trio.move_on_after(2 * SOURCE_ANSWER_SECONDS):
             async with trio.open_nursery() as nursery:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
@@ -76,7 +76,7 @@ class Duties:
 
     def _active_sources(self) -> dict[str, SourceReach]:
         reaches = {name: each.source.reach for name, each in self._channels.by_name().items()}
-        return {name: each for name, each in reaches.items() if each.is_pulled}
+        return {name: each for name, each in reaches.items() if each.is_replication_enabled}
 
     async def _check_source_access(self, member_id: int | None = None) -> dict[str, Access]:
         """Check this member's access to each source, and return the results by channel name.
@@ -87,9 +87,11 @@ class Duties:
 
         async def ask(name: str, reach: SourceReach) -> None:
             if member_id is None:
-                found[name] = await reach.access(ANSWER_SECONDS)
+                found[name] = await reach.access(SOURCE_ANSWER_SECONDS)
             else:
-                found[name] = await reach.access_of(member_id, ANSWER_SECONDS)
+                found[name] = await reach.measure_old_member_access(
+                    member_id, SOURCE_ANSWER_SECONDS
+                )
 
         async with trio.open_nursery() as nursery:
             for name, reach in self._active_sources().items():
@@ -98,7 +100,7 @@ class Duties:
 
     async def _ask(self, member_id: int) -> Fitness:
         try:
-            reply = await self._transport.call(member_id, CALL_METHOD, repeatable=True)
+            reply = await self._transport.call(member_id, FITNESS_CALL_METHOD, repeatable=True)
         except KingbusError:
             return Fitness()
         if reply.status != 200:

@@ -8,9 +8,9 @@ from functools import partial
 import trio
 
 from kingbus import __version__, metrics
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.admin.http.server import metrics_app, serve_http
+from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.admin.http.tls import PortTls
 from kingbus.admin.service.operations import Operations
 from kingbus.daemon.side_tasks import SideTasks
@@ -37,7 +37,8 @@ class Endpoints:
     ) -> None:
         """Prepare the servers. `tls` is set if admin-url is https.
 
-        `of_cluster` returns the credentials that the cluster requires, and is passed to `Access`.
+        `of_cluster` returns the credentials that the cluster requires, and is passed to
+        `AccessSettings`.
         """
         self._of_cluster = of_cluster
         self._options = options
@@ -45,12 +46,12 @@ class Endpoints:
         self._sockets = sockets
         self._stop = trio.Event()
         self._stopped = trio.Event()
-        self.admin_url = self._real_admin_url()
+        self.admin_url = self._bound_admin_url()
 
-    def _real_admin_url(self) -> str:
+    def _bound_admin_url(self) -> str:
         """Return the admin API's URL: the configured URL, unless the socket is bound elsewhere."""
         config, bound = self._options.config, bound_address(self._sockets.admin)
-        as_configured = config.admin_listen == config.admin_url.address
+        as_configured = config.admin_listen_address == config.admin_url.address
         if as_configured and bound.port == config.admin_url.address.port:
             return str(config.admin_url)
         return f"{config.admin_url.scheme}://{bound}"
@@ -76,9 +77,12 @@ class Endpoints:
             return metrics.exposition()
 
         app = create_app(
-            operations, version=__version__, access=self._access(), exposition=exposition
+            operations,
+            version=__version__,
+            access=self._build_access_rules(),
+            exposition=exposition,
         )
-        prometheus = metrics_app(exposition, app)
+        prometheus = create_metrics_app(exposition, app)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 tasks.run, "audit", partial(operations.audit.keep, self._stop), self._stop
@@ -103,12 +107,12 @@ class Endpoints:
         self._stop.set()
         await self._stopped.wait()
 
-    def _access(self) -> Access:
+    def _build_access_rules(self) -> AccessSettings:
         config, credentials, hosts = self._options.config, self._options.credentials, None
         if config.auth.is_open and not config.auth.insecure:
             names = (config.admin_url.address.host, *config.admin_tls.names)
             hosts = frozenset({"localhost", *(name.lower() for name in names)})
-        return Access(
+        return AccessSettings(
             token=credentials.token,
             read_token=credentials.read_token,
             hosts=hosts,

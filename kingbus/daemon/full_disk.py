@@ -11,7 +11,7 @@ from collections.abc import Callable
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
@@ -51,14 +51,14 @@ class DiskSpaceMonitor:
             return "the disk is full: it has no room for another segment"
         return ""
 
-    async def for_log(self, error: NoRoomError) -> None:
+    async def wait_for_log_space(self, error: NoRoomError) -> None:
         """Record that a write to the Raft log found the disk full, and pause before the caller
         retries.
         """
         self._waiting = str(error)
         # Report a full disk for longer than the pause, so that the report covers the retry too.
         self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
-        self._report()
+        self._report_disk_state()
         await trio.sleep(POLL_SECONDS)
 
     @property
@@ -77,10 +77,10 @@ class DiskSpaceMonitor:
             if not self._ballast.is_held:
                 await self._retry_ballast()
             if self._store.is_out_of_room:
-                node.recheck_room()
-            if self._report():
+                node.recheck_disk_space()
+            if self._report_disk_state():
                 changed()
-            await trio.sleep_until(next_beat(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
     async def _retry_ballast(self) -> None:
         try:
@@ -89,7 +89,7 @@ class DiskSpaceMonitor:
             _log.warning("the ballast file was not written", reason=error.explain())
         self._ballast_checked.notify()
 
-    def _report(self) -> bool:
+    def _report_disk_state(self) -> bool:
         """Log and export the disk's state, and return whether it changed between full and not
         full.
         """

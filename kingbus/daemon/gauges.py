@@ -7,7 +7,7 @@ from kingbus.admin.service.operations import Operations
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.tls.certificates import Certificates
 from kingbus.retention.purger import Purger
-from kingbus.state.promotion import DONE, last_failover
+from kingbus.state.promotion import PROMOTION_DONE, get_last_failover_time
 from kingbus.storage.log import LogStore
 
 
@@ -34,11 +34,11 @@ class Gauges:
         metrics.SOURCE_PROMOTION_TIME.clear()
         for name, channel in self.channels.by_name().items():
             choice = channel.relay.state.choice
-            if choice is not None and (failed_over_at := last_failover(choice)):
+            if choice is not None and (failed_over_at := get_last_failover_time(choice)):
                 metrics.SOURCE_PROMOTION_TIME.labels(name, "guard").set(failed_over_at)
             if (
                 choice is not None
-                and (last := choice.promotion).state == DONE
+                and (last := choice.promotion).state == PROMOTION_DONE
                 and not last.by_guard
             ):
                 metrics.SOURCE_PROMOTION_TIME.labels(name, "operator").set(last.time)

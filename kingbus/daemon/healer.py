@@ -13,7 +13,7 @@ import trio
 
 from kingbus import log
 from kingbus.backoff import Backoff
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.peer_entries import PeerEntries
 from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry
@@ -27,17 +27,17 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 1.0
-RETRY_SECONDS: Final = (2.0, 120.0)
-CHECK_INTERVAL_SECONDS: Final = 600.0
+REPAIR_BACKOFF_SECONDS: Final = (2.0, 120.0)
+SEGMENT_CHECK_SECONDS: Final = 600.0
 """The interval at which the ends of all segments are checked. Each time, the record of verified
 entries is cleared, so that readers verify them again.
 """
-PAUSE_SECONDS: Final = 0.002
+SCAN_PAUSE_SECONDS: Final = 0.002
 """The pause after each MiB of a scan, which lets commits through."""
 
 
 @dataclass(slots=True, kw_only=True)
-class _Retry:
+class _RepairRetry:
     """When to retry a failed repair: at the time `at`, or once a peer has the entry `missing`.
 
     Retries are limited because each attempt scans the whole segment.
@@ -45,7 +45,7 @@ class _Retry:
 
     at: float = 0.0
     missing: int = 0
-    backoff: Backoff = field(default_factory=lambda: Backoff(*RETRY_SECONDS))
+    backoff: Backoff = field(default_factory=lambda: Backoff(*REPAIR_BACKOFF_SECONDS))
 
 
 class Healer:
@@ -74,22 +74,22 @@ class Healer:
         """Wait for reports of damage and repair the segments, until cancelled."""
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake)
-        retries: dict[Damage, _Retry] = {}
-        patrol_at = trio.current_time() + CHECK_INTERVAL_SECONDS
+        retries: dict[Damage, _RepairRetry] = {}
+        patrol_at = trio.current_time() + SEGMENT_CHECK_SECONDS
         try:
             while True:
                 self._work = trio.Event()
                 if trio.current_time() >= patrol_at:
-                    patrol_at = trio.current_time() + CHECK_INTERVAL_SECONDS
-                    self._store.forget_checked()
-                    await self._runner(self._store.check_ends)
-                retries = {each: retries.get(each) or _Retry() for each in damages.all()}
+                    patrol_at = trio.current_time() + SEGMENT_CHECK_SECONDS
+                    self._store.forget_verified_entries()
+                    await self._runner(self._store.check_headers_and_footers)
+                retries = {each: retries.get(each) or _RepairRetry() for each in damages.all()}
                 for damage, retry in retries.items():
                     if all(each is not damage.segment for each, _ in self._store.closed_segments()):
                         self._wake_writer()
                     elif await self._is_due(retry):
-                        await self._repair(damage, retry)
-                with trio.move_on_at(next_beat(POLL_SECONDS) if retries else patrol_at):
+                        await self._try_segment_repair(damage, retry)
+                with trio.move_on_at(next_aligned_time(POLL_SECONDS) if retries else patrol_at):
                     await self._work.wait()
         finally:
             damages.wake = None
@@ -97,12 +97,12 @@ class Healer:
     def _wake(self) -> None:
         self._work.set()
 
-    async def _is_due(self, retry: _Retry) -> bool:
+    async def _is_due(self, retry: _RepairRetry) -> bool:
         if trio.current_time() >= retry.at:
             return True
         return bool(retry.missing and await self._peers.fetch(retry.missing, retry.missing + 1))
 
-    async def _repair(self, damage: Damage, retry: _Retry) -> None:
+    async def _try_segment_repair(self, damage: Damage, retry: _RepairRetry) -> None:
         def fetch(lo: int, hi: int) -> list[Entry]:
             if entries := trio.from_thread.run(self._peers.fetch, lo, hi):
                 return entries
@@ -112,7 +112,7 @@ class Healer:
         retry.missing = 0
         try:
             done = await self._runner(
-                repair_segment, self._store, damage.segment, fetch, head_bytes, _pause
+                repair_segment, self._store, damage.segment, fetch, head_bytes, _pause_scan
             )
         except KingbusError as error:
             if str(error) != damage.obstacle:
@@ -133,6 +133,6 @@ class Healer:
             await trio.sleep(POLL_SECONDS)
 
 
-def _pause() -> None:
+def _pause_scan() -> None:
     trio.from_thread.check_cancelled()
-    time.sleep(PAUSE_SECONDS)
+    time.sleep(SCAN_PAUSE_SECONDS)

@@ -16,12 +16,12 @@ from kingbus.pb.command_pb2 import Command, DrawnIdentity
 from kingbus.relay.relays import Relays
 from kingbus.state.command import version_needed
 
-MEMBERS_SECONDS_MAX: Final = 15.0
-NEEDED_SECONDS_MAX: Final = 3.0
+VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
+URGENT_WAIT_SECONDS_MAX: Final = 3.0
 """How long the first leader waits for all members to publish their versions: MEMBERS_SECONDS_MAX
 normally, and NEEDED_SECONDS_MAX if a client already waits for the identity or the cluster key.
 """
-WAIT_SECONDS_MAX: Final = 5.0
+IDENTITY_WAIT_SECONDS_MAX: Final = 5.0
 """How long a client waits for the cluster's server id and UUID to be drawn."""
 
 
@@ -53,7 +53,9 @@ class IdentityDraw:
             return True
         if self._led_at is None:
             self._led_at = trio.current_time()
-        timeout = NEEDED_SECONDS_MAX if needs_key or self._is_needed else MEMBERS_SECONDS_MAX
+        timeout = (
+            URGENT_WAIT_SECONDS_MAX if needs_key or self._is_needed else VERSIONS_WAIT_SECONDS_MAX
+        )
         if set(members) - set(state.members) and trio.current_time() < self._led_at + timeout:
             return False
         await propose(node, state, command)
@@ -62,7 +64,7 @@ class IdentityDraw:
     async def wait(self) -> bool:
         """Wait briefly until this node knows the cluster's identity, and return whether it does."""
         self._is_needed = True
-        with trio.move_on_after(WAIT_SECONDS_MAX):
+        with trio.move_on_after(IDENTITY_WAIT_SECONDS_MAX):
             while not self._relays.state.has_identity:
                 await self._relays.changed.wait()
         return self._relays.state.has_identity

@@ -16,17 +16,17 @@ from kingbus import metrics
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
 from kingbus.daemon.disk import NodeDisk
-from kingbus.net.open_files import limit, opened
+from kingbus.net.open_files import count_open_files, limit
 from kingbus.relay.relays import Relays
 from kingbus.retention.purger import Purger
 from kingbus.threads import Threads
 
 POLL_SECONDS: Final = 10.0
-SAMPLES: Final = 30
+LATENCY_SAMPLES_MAX: Final = 30
 """The number of samples that are kept. They span five minutes, so older slow writes are ignored."""
-WRITES_MIN: Final = 20
+LATENCY_WRITES_MIN: Final = 20
 """The fewest writes for which a latency is reported. With fewer, one write would decide it."""
-QUANTILE: Final = 0.99
+LATENCY_QUANTILE: Final = 0.99
 
 
 class Measures:
@@ -50,7 +50,7 @@ class Measures:
         self._replicas_seconds = replicas_seconds
         self._relays = relays
         self._runner = runner
-        self._writes: deque[Mapping[float, int]] = deque(maxlen=SAMPLES)
+        self._writes: deque[Mapping[float, int]] = deque(maxlen=LATENCY_SAMPLES_MAX)
         self._open_files: int | None = None
         self._free_bytes: int | None = None
 
@@ -58,12 +58,14 @@ class Measures:
         """Sample write latency, open files and free space every POLL_SECONDS, until cancelled."""
         while True:
             self._writes.append(metrics.buckets(metrics.STORAGE_FSYNC_SECONDS))
-            self._open_files, self._free_bytes = await self._runner(_measure, self._directory)
+            self._open_files, self._free_bytes = await self._runner(
+                _measure_files_and_space, self._directory
+            )
             await trio.sleep(POLL_SECONDS)
 
     def now(self) -> MeasuresData:
         """Return the results of the latest measurement."""
-        reach = self._purger.reach_seconds()
+        reach = self._purger.estimate_retention_seconds()
         return MeasuresData(
             open_files=self._open_files,
             open_files_max=limit(),
@@ -77,13 +79,13 @@ class Measures:
         )
 
 
-def _measure(directory: Path) -> tuple[int | None, int | None]:
+def _measure_files_and_space(directory: Path) -> tuple[int | None, int | None]:
     """Return the number of open files and the disk's free bytes, each None if unavailable."""
     try:
         stats = os.statvfs(directory)
     except OSError:
-        return opened(), None
-    return opened(), stats.f_bavail * stats.f_frsize
+        return count_open_files(), None
+    return count_open_files(), stats.f_bavail * stats.f_frsize
 
 
 def write_seconds(samples: Sequence[Mapping[float, int]]) -> float | None:
@@ -97,7 +99,7 @@ def write_seconds(samples: Sequence[Mapping[float, int]]) -> float | None:
     first, last = samples[0], samples[-1]
     done = {bound: count - first.get(bound, 0) for bound, count in sorted(last.items())}
     total = max(done.values(), default=0)
-    if total < WRITES_MIN:
+    if total < LATENCY_WRITES_MIN:
         return None
     finite = [bound for bound in done if bound != float("inf")]
-    return next((bound for bound in finite if done[bound] >= QUANTILE * total), finite[-1])
+    return next((bound for bound in finite if done[bound] >= LATENCY_QUANTILE * total), finite[-1])

@@ -13,13 +13,13 @@ from typing import NoReturn
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import Ask, BootstrapResult, forgotten, mark_forgotten
+from kingbus.node.bootstrap import BootstrapResult, ClusterQuery, forgotten, mark_data_lost
 from kingbus.node.errors import NodeError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.relays import Relays
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import UNCONFIRMED_FILE
+from kingbus.storage.layout import UNCONFIRMED_START_FILE
 from kingbus.threads import Threads
 
 _RETRY_SECONDS = 1.0  # The check pauses this long between attempts while the cluster has no leader.
@@ -42,12 +42,12 @@ class NewVoterCheck:
         relays: Relays,
         runner: Threads,
         passed: Callable[[], None],
-        ask: Ask | None = None,
+        ask: ClusterQuery | None = None,
     ) -> None:
         self._identity = prepared.identity
         known = prepared.bootstrap or prepared.cluster.members
         self._others = [each for each in known if each.id != prepared.identity.member_id]
-        self._mark = directory.path / UNCONFIRMED_FILE
+        self._mark = directory.path / UNCONFIRMED_START_FILE
         self._directory = directory
         self._node = node
         self._relays = relays
@@ -70,21 +70,21 @@ class NewVoterCheck:
                 await self._node.wait_applied(await self._node.read_index())
                 applied = True
             except NodeError:
-                await self._ask_others()
+                await self._ask_peers_if_voter_is_known()
                 await trio.sleep(_RETRY_SECONDS)
         if self._identity.member_id in self._relays.state.members:
             await self._raise_data_lost("the log")
-        await self._runner(self._confirm)
+        await self._runner(self._remove_unconfirmed_mark)
         self.has_passed = True
         self._passed()
 
-    def _confirm(self) -> None:
+    def _remove_unconfirmed_mark(self) -> None:
         """Durably remove UNCONFIRMED_FILE, before this member writes about itself. Blocks."""
         if self._mark.exists():
             self._mark.unlink()
             LocalFileSystem().sync_directory(self._directory.path)
 
-    async def _ask_others(self) -> None:
+    async def _ask_peers_if_voter_is_known(self) -> None:
         """Ask the other members whether this voter has run before, and raise an error if so.
 
         A cluster requires certificates only once all of its founding members have taken part.
@@ -101,5 +101,5 @@ class NewVoterCheck:
                 await self._raise_data_lost(url)
 
     async def _raise_data_lost(self, teller: str) -> NoReturn:
-        await self._runner(mark_forgotten, self._directory)
+        await self._runner(mark_data_lost, self._directory)
         raise forgotten(self._identity.name, teller, took_part_again=True)

@@ -11,7 +11,7 @@ from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.configured.initial import ConfiguredChannels
 from kingbus.daemon.reopening import Reopening
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.health.member_warnings import lost_redundancy, small_reserve
+from kingbus.health.member_warnings import warn_if_redundancy_lost, warn_if_reserve_size_too_small
 from kingbus.problems import OTHER, Problem
 
 
@@ -55,14 +55,14 @@ class NodeProblems:
             yield from self.webhook.problems()
         yield from self._space_problems()
         is_forced = bool(self.opened.prepared.identity.former_ids)
-        if is_forced and (too_few := lost_redundancy(self.view.cluster())):
+        if is_forced and (too_few := warn_if_redundancy_lost(self.view.cluster())):
             yield Problem(code="no-redundancy", text=too_few)
         if self.archiving is not None:
             yield from self.archiving.problems()
-        yield from self._clear_archive_problems()
+        yield from self._unencrypted_archive_problems()
         yield from self._channel_problems()
 
-    def _clear_archive_problems(self) -> Iterator[Problem]:
+    def _unencrypted_archive_problems(self) -> Iterator[Problem]:
         config = self.opened.options.config
         if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
             text = "its log is encrypted, but the archive gets every row in clear text"
@@ -79,7 +79,9 @@ class NodeProblems:
             text = "reserve-data-size is used up: the receiver is paused"
             yield Problem(code="reserve-full", text=text)
         largest = max(each.source_binlog_size for each in receivers)
-        if too_small := small_reserve(self.view.cluster(), self.view.state().members, largest):
+        if too_small := warn_if_reserve_size_too_small(
+            self.view.cluster(), self.view.state().members, largest
+        ):
             yield Problem(code="reserve-small", text=too_small)
 
     def _channel_problems(self) -> Iterator[Problem]:

@@ -38,7 +38,7 @@ from functools import partial
 import trio
 
 from kingbus import log
-from kingbus.admin.status.cluster_status import END_METHOD, END_SECONDS_MAX
+from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
 from kingbus.daemon.configured.reconcile import reconcile
 from kingbus.daemon.reopening import Reopening
 from kingbus.daemon.startup.options import Options
@@ -50,7 +50,7 @@ from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.daemon.wiring.parts import NodeComponents
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import start_listening
-from kingbus.node.invitation import invite_absent
+from kingbus.node.invitation import invite_absent_members
 from kingbus.node.raft_driver import Removed
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.threads import Threads
@@ -169,13 +169,13 @@ class NodeProcess:
             gc.freeze()
             if not self._reopening.was_ready:
                 self._reopening.was_ready = True
-                self._print_ready()
+                self._print_ready_line()
             nursery.start_soon(
                 tasks.run, "watchdog", partial(notify_service_manager, stop.requested)
             )
             await _wait_for_any(stop.requested, self._reopening.wanted)
             with trio.move_on_after(STOP_SECONDS_MAX) as timeout:
-                await self._wind_down(removed=removed is not None)
+                await self._shut_down_gracefully(removed=removed is not None)
             if timeout.cancelled_caught:
                 _log.warning("the stop took too long; ending the remaining tasks")
             nursery.cancel_scope.cancel()
@@ -203,7 +203,7 @@ class NodeProcess:
             ),
             "neighbours": retention.neighbours.run,
             "measures": retention.measures.run,
-            "invitations": self._invite_absent,
+            "invitations": self._invite_absent_members,
             "journal": control.journal.run,
             "problem gauge": control.problem_gauge.run,
             "backlogs": control.operations.backlogs.run,
@@ -222,10 +222,12 @@ class NodeProcess:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
         await nursery.start(self._transport.serve, listener)
 
-    async def _invite_absent(self) -> None:
+    async def _invite_absent_members(self) -> None:
         # Dial without certificates, because the invited node has no cluster key yet.
         view, dial = self._parts.consensus.view, PeerTls(None).dial
-        await invite_absent(self._node.member_id, view.cluster, view.connected_members, dial)
+        await invite_absent_members(
+            self._node.member_id, view.cluster, view.connected_members, dial
+        )
 
     async def _watch_leadership(self) -> None:
         while True:
@@ -233,7 +235,7 @@ class NodeProcess:
             self._relays.notify()
             await self._node.leadership.wait_lost(term)
 
-    def _print_ready(self) -> None:
+    def _print_ready_line(self) -> None:
         listening = self._parts.channels.default.server.address
         peer = "none" if self._options.standalone else str(self._options.config.peer_url)
         status = self._node.status()
@@ -251,26 +253,28 @@ class NodeProcess:
 
         async def report(member_id: int) -> None:
             with suppress(KingbusError):
-                await self._transport.call(member_id, END_METHOD, error.explain().encode())
+                await self._transport.call(
+                    member_id, EXIT_REPORT_RPC_METHOD, error.explain().encode()
+                )
 
-        with trio.move_on_after(END_SECONDS_MAX):
+        with trio.move_on_after(EXIT_REPORT_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
                 for member_id in self._parts.consensus.view.other_members():
                     nursery.start_soon(report, member_id)
 
-    async def _wind_down(self, *, removed: bool) -> None:
+    async def _shut_down_gracefully(self, *, removed: bool) -> None:
         channels = self._parts.channels
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._hand_over, removed)
+            nursery.start_soon(self._transfer_leadership, removed)
             if not removed:
                 numbers = [each.number for each in channels.all().values()]
-                nursery.start_soon(self._parts.retention.neighbours.send_away, numbers)
+                nursery.start_soon(self._parts.retention.neighbours.move_replicas_away, numbers)
         await channels.stop_serving()
         await self._parts.control.endpoints.stop()
         for channel in list(channels.all().values()):
             await channel.receiver.wait_for_handoff()
 
-    async def _hand_over(self, removed: bool) -> None:
+    async def _transfer_leadership(self, removed: bool) -> None:
         if self._node.leadership.is_ready and len(self._node.cluster.voters) > 1 and not removed:
             with trio.move_on_after(HANDOVER_SECONDS_MAX):
                 try:

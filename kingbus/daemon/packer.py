@@ -9,10 +9,10 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.relay.pacing import rest_seconds
-from kingbus.state.command import PACKED_VERSION, head_bytes
+from kingbus.relay.pacing import compute_pause_seconds
+from kingbus.state.command import PACKED_SEGMENTS_VERSION, head_bytes
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
@@ -21,7 +21,7 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 2.0
-ROUND_SECONDS: Final = 0.2
+PACKING_ROUND_SECONDS_MAX: Final = 0.2
 """The longest stretch of packing in the worker thread. A stop has to wait this long at most."""
 
 
@@ -57,7 +57,7 @@ class SegmentPacker:
         """
         try:
             while True:
-                with trio.move_on_at(next_beat(POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_time(POLL_SECONDS)):
                     await self._hurried.wait()
                 while self._is_due() and await self._pack_in_thread():
                     pass
@@ -76,8 +76,10 @@ class SegmentPacker:
         view = self._view
         return (
             self._packing.has_work(view.applied())
-            and (view.knows_versions() or (self.is_catching_up and view.state().has_identity))
-            and view.lowest_version() >= PACKED_VERSION
+            and (
+                view.knows_member_versions() or (self.is_catching_up and view.state().has_identity)
+            )
+            and view.lowest_version() >= PACKED_SEGMENTS_VERSION
         )
 
     async def _pack_in_thread(self) -> bool:
@@ -91,11 +93,11 @@ class SegmentPacker:
         return has_more
 
     def _pack_one_round(self, applied: int) -> bool:
-        end = time.monotonic() + ROUND_SECONDS
+        end = time.monotonic() + PACKING_ROUND_SECONDS_MAX
         while time.monotonic() < end:
             began = time.thread_time()
             if not self._packing.step(applied):
                 return False
             if not (self.is_catching_up and self._hurried.is_set()):
-                time.sleep(rest_seconds(time.thread_time() - began))
+                time.sleep(compute_pause_seconds(time.thread_time() - began))
         return True

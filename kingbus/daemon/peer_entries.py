@@ -14,19 +14,19 @@ from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "entries"
+ENTRIES_CALL_METHOD: Final = "entries"
 CALL_SECONDS_MAX: Final = 5.0
-ENTRIES_MAX: Final = 1024
+ENTRIES_PER_REPLY_MAX: Final = 1024
 """The maximum number of entries in a reply. Their headers then fill at most half of the reply.
 
 Only a single large entry takes several replies.
 """
-REPLIES_MAX: Final = 65
+REPLIES_PER_FETCH_MAX: Final = 65
 
 # A request holds the first Raft index, the index after the last, and a byte offset into the answer.
-_REQUEST = struct.Struct("<QQQ")
+_REQUEST_STRUCT = struct.Struct("<QQQ")
 # Each entry's header holds its term, index, type, data length and checksum.
-_HEAD = struct.Struct("<QQBII")
+_ENTRY_HEADER_STRUCT = struct.Struct("<QQBII")
 
 
 class PeerEntries:
@@ -40,7 +40,7 @@ class PeerEntries:
         self._view = view
         self._runner = Threads(1)
         self._last_helper = 0
-        transport.register(CALL_METHOD, self._handle_call)
+        transport.register(ENTRIES_CALL_METHOD, self._handle_call)
 
     async def fetch(self, lo: int, hi: int) -> list[Entry]:
         """Fetch the entries `lo` to `hi - 1`, or a prefix of them, from any member that has them.
@@ -59,10 +59,10 @@ class PeerEntries:
 
     async def _ask(self, member: int, lo: int, hi: int) -> bytes:
         answer = bytearray()
-        for _ in range(REPLIES_MAX):
-            request = _REQUEST.pack(lo, hi, len(answer))
+        for _ in range(REPLIES_PER_FETCH_MAX):
+            request = _REQUEST_STRUCT.pack(lo, hi, len(answer))
             reply = await self._transport.call(
-                member, CALL_METHOD, request, CALL_SECONDS_MAX, repeatable=True
+                member, ENTRIES_CALL_METHOD, request, CALL_SECONDS_MAX, repeatable=True
             )
             if reply.status != 200:
                 break
@@ -72,20 +72,24 @@ class PeerEntries:
         return b""
 
     async def _handle_call(self, _caller: int, body: bytes) -> bytes:
-        if len(body) != _REQUEST.size:
+        if len(body) != _REQUEST_STRUCT.size:
             raise CallRefusedError(400, "the request is malformed")
-        lo, hi, offset = _REQUEST.unpack(body)
+        lo, hi, offset = _REQUEST_STRUCT.unpack(body)
         committed = max(self._view.applied(), self._store.initial_state()[0].commit)
         try:
-            answer = await self._runner(self._read, lo, min(hi, lo + ENTRIES_MAX, committed + 1))
+            answer = await self._runner(
+                self._read, lo, min(hi, lo + ENTRIES_PER_REPLY_MAX, committed + 1)
+            )
         except KingbusError as error:
             raise CallRefusedError(410, str(error)) from error
         return answer[offset : offset + BODY_BYTES_MAX]
 
     def _read(self, lo: int, hi: int) -> bytes:
-        entries = self._store.read_to_damage(lo, hi, BODY_BYTES_MAX // 2)
+        entries = self._store.read_until_damage(lo, hi, BODY_BYTES_MAX // 2)
         return b"".join(
-            _HEAD.pack(each.term, each.index, each.type, len(each.data), crc32(each.data))
+            _ENTRY_HEADER_STRUCT.pack(
+                each.term, each.index, each.type, len(each.data), crc32(each.data)
+            )
             + each.data
             for each in entries
         )
@@ -94,8 +98,8 @@ class PeerEntries:
 def _decode(answer: bytes) -> list[Entry]:
     entries, at = [], 0
     while at < len(answer):
-        term, index, entry_type, length, checksum = _HEAD.unpack_from(answer, at)
-        at += _HEAD.size + length
+        term, index, entry_type, length, checksum = _ENTRY_HEADER_STRUCT.unpack_from(answer, at)
+        at += _ENTRY_HEADER_STRUCT.size + length
         data = answer[at - length : at]
         if crc32(data) != checksum:
             raise ValueError(f"entry {index} does not verify")

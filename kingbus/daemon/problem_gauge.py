@@ -7,23 +7,23 @@ from typing import Final
 import trio
 
 from kingbus import metrics
-from kingbus.admin.status.examiner import Examiner
+from kingbus.admin.status.examiner import ClusterHealthChecker
 from kingbus.daemon.site_gauge import export_answers
-from kingbus.health.table import TABLE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 
-WAIT_SECONDS_MAX: Final = 0.25
+SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
 """How long a Prometheus scrape waits for a new health check of the cluster before it uses the
 previous result.
 """
-STALE_SECONDS: Final = 10.0
+RESULT_STALE_SECONDS: Final = 10.0
 """If an examination of the cluster takes longer than this, the previous result counts as stale."""
-_STALE: Final = "request-failed"
+_STALE_PROBLEM_CODE: Final = "request-failed"
 
 
 class ProblemGauge:
     """Updates the problem metrics. `run` examines the cluster whenever `refresh` requests it."""
 
-    def __init__(self, examiner: Examiner) -> None:
+    def __init__(self, examiner: ClusterHealthChecker) -> None:
         self._examiner = examiner
         self._wanted = trio.Event()
         self._done = trio.Event()
@@ -34,10 +34,12 @@ class ProblemGauge:
         if not self._wanted.is_set():
             self._wanted_at = trio.current_time()
             self._wanted.set()
-        elif trio.current_time() - self._wanted_at > STALE_SECONDS:
-            metrics.PROBLEM.labels(_STALE, TABLE[_STALE].severity).set(1)
+        elif trio.current_time() - self._wanted_at > RESULT_STALE_SECONDS:
+            metrics.PROBLEM.labels(
+                _STALE_PROBLEM_CODE, PROBLEM_KINDS_BY_CODE[_STALE_PROBLEM_CODE].severity
+            ).set(1)
             metrics.SITE_ANSWER.clear()
-        with trio.move_on_after(WAIT_SECONDS_MAX):
+        with trio.move_on_after(SCRAPE_WAIT_SECONDS_MAX):
             await self._done.wait()
 
     async def run(self) -> None:
@@ -45,7 +47,11 @@ class ProblemGauge:
         while True:
             await self._wanted.wait()
             counts = Counter(
-                {(code, kind.severity): 0 for code, kind in TABLE.items() if kind.alert}
+                {
+                    (code, kind.severity): 0
+                    for code, kind in PROBLEM_KINDS_BY_CODE.items()
+                    if kind.alert
+                }
             )
             examination = await self._examiner.examine()
             findings = examination.findings

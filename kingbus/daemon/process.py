@@ -15,22 +15,31 @@ from kingbus import log
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import Reopening
 from kingbus.daemon.startup.options import Options, RefusedError
-from kingbus.daemon.startup.replacement import ReplacedError, is_superseded, removed_hint
+from kingbus.daemon.startup.replacement import (
+    ReplacedError,
+    holds_only_replaced_start,
+    rejoin_instructions,
+)
 from kingbus.daemon.startup.signals import Stop
-from kingbus.daemon.startup.sockets import Sockets, open_sockets, try_first_listener
+from kingbus.daemon.startup.sockets import Sockets, check_replica_port_is_free, open_sockets
 from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.supervisor import is_supervised, notify_service_manager
 from kingbus.daemon.turns import LoopLatencyWatch
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleClock
-from kingbus.net.open_files import REPLICAS_MAX, PortLimits, add_open_files_hint, raise_limit
+from kingbus.net.open_files import (
+    REPLICA_CONNECTIONS_MAX,
+    PortLimits,
+    add_open_files_hint,
+    raise_open_files_limit,
+)
 from kingbus.node.bootstrap import mark_removed
 from kingbus.node.errors import MemberRemovedError
 from kingbus.threads import Threads
 
 _log = log.get_logger("daemon")
 
-REMOVED_STATUS = 3
+REMOVED_EXIT_STATUS = 3
 """The exit status of a removed member under systemd, which tells systemd not to restart it. Without
 systemd the status is 1, on which scripts rely.
 """
@@ -54,17 +63,17 @@ def main(options: Options) -> int:
     for warning in (*config.warnings(), *config.retired(), *options.credentials.warnings()):
         _log.warning(warning)
     stop, watch = Stop(), LoopLatencyWatch()
-    with stop.noting_signals():
+    with stop.handle_signals_outside_loop():
         try:
             trio.run(_run, options, stop, clock=IdleClock(watch), instruments=[watch])
         except BaseException as error:
             first = _first_error(error)
             add_open_files_hint(first)
             if isinstance(first, MemberRemovedError):
-                first.hint = removed_hint(config)
+                first.hint = rejoin_instructions(config)
                 if is_supervised():
                     sys.stderr.write(f"kingbus: {first.explain()}\n")
-                    return REMOVED_STATUS
+                    return REMOVED_EXIT_STATUS
             if not isinstance(first, KingbusError):
                 _log.critical("the node ended because of an unexpected error", exc_info=error)
             if first is error:
@@ -89,9 +98,9 @@ async def _run(options: Options, stop: Stop) -> None:
 
 def _raise_open_files_limit() -> None:
     """Raise the limit of open files, and log if it still restricts the number of replicas."""
-    limit = raise_limit()
+    limit = raise_open_files_limit()
     replicas = PortLimits.within(limit).replicas.total
-    if replicas < REPLICAS_MAX:
+    if replicas < REPLICA_CONNECTIONS_MAX:
         _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
 
 
@@ -100,13 +109,13 @@ async def _start_and_run(options: Options, stop: Stop) -> None:
     _raise_open_files_limit()
     with ExitStack() as stack:
         sockets = open_sockets(options, stack)
-        await try_first_listener(options)
+        await check_replica_port_is_free(options)
         reopening = Reopening(options.config.data_dir)
         while not stop.requested.is_set():
-            options = await _run_once(options, sockets, stop, runner, reopening)
+            options = await _open_and_run_node(options, sockets, stop, runner, reopening)
 
 
-async def _run_once(
+async def _open_and_run_node(
     options: Options, sockets: Sockets, stop: Stop, runner: Threads, reopening: Reopening
 ) -> Options:
     """Open the node, run it and close it. Return the options with which to reopen it."""
@@ -121,10 +130,10 @@ async def _run_once(
                         # can be freed.
                         gc.unfreeze()
                         gc.collect()
-                        await runner(reopening.switch_files)
+                        await runner(reopening.replace_data_files)
                     opened = await open_node(options, runner, stack)
                     nursery.cancel_scope.cancel()
-                reopening.note_made_writable(opened)
+                reopening.record_database_damage(opened)
                 node = NodeProcess(opened, lent, runner, reopening)
                 stack.callback(node.close)
                 await node.load_keys()
@@ -133,9 +142,9 @@ async def _run_once(
             removed = await node.run(stop)
         if removed is not None:
             await runner(partial(mark_removed, opened.directory, told_by=removed.told_by))
-            if await is_superseded(options.config, opened.directory, runner):
+            if await holds_only_replaced_start(options.config, opened.directory, runner):
                 raise ReplacedError(f"{options.config.name} was replaced while this node started")
-            sys.stderr.write(f"removed from the cluster\n{removed_hint(options.config)}\n")
+            sys.stderr.write(f"removed from the cluster\n{rejoin_instructions(options.config)}\n")
         # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)
         return node.next_options()

@@ -12,16 +12,16 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.admin.recovery.recoveries import UNUSED_SECONDS, Recoveries
+from kingbus.admin.recovery.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, RecoveryOperations
 from kingbus.daemon.channel import Channel
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
-from kingbus.replicas.dump.request import ALL_SENT
+from kingbus.replicas.dump.request import STATE_ALL_SENT
 from kingbus.state.recoveries import recoveries
 from kingbus.state.retention import RetentionClock
 
-SERVED_SECONDS: Final = 3600
+FINISHED_LEASE_SECONDS: Final = 3600
 """How long a point-in-time recovery is kept after the restored server has received all
 transactions, in case the server reconnects.
 """
@@ -40,7 +40,7 @@ class RecoveryLeases:
         *,
         node: RaftDriver,
         relays: Relays,
-        operations: Recoveries,
+        operations: RecoveryOperations,
         channels: Callable[[], Mapping[str, Channel]],
     ) -> None:
         self._node = node
@@ -69,17 +69,17 @@ class RecoveryLeases:
         now = self._calendar.now(time.time(), trio.current_time())
         for user in list(recoveries(users)):
             dumps = {
-                connection.thread_id: connection.dump.progress.state == ALL_SENT
+                connection.thread_id: connection.dump.progress.state == STATE_ALL_SENT
                 for connection in connections
                 if connection.user == user.name and connection.dump is not None
             }
             if dumps or user.name in left:
-                await self._renew(user, dumps, now)
+                await self._renew_lease(user, dumps, now)
             elif user.expires <= now and self._node.leadership.is_ready:
                 _log.info("a recovery has expired", name=user.name)
                 await self._operations.remove(user.name)
 
-    async def _renew(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
+    async def _renew_lease(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
         """Renew the lease of one recovery.
 
         `dumps` says for each dump's thread id whether its server has received everything. If
@@ -102,7 +102,7 @@ def renewed_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) 
     A lease is renewed after half of its time. It is shortened only when a server on this node has
     just received everything, because another node may serve a server that still lacks transactions.
     """
-    seconds = SERVED_SECONDS if is_served else UNUSED_SECONDS
+    seconds = FINISHED_LEASE_SECONDS if is_served else UNUSED_RECOVERY_EXPIRY_SECONDS
     is_short = expires < now + seconds / 2
     is_long = is_served and is_news and expires > now + seconds
     return int(now) + seconds if is_short or is_long else expires

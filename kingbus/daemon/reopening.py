@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.copy.download import StagedCopy
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.startup.start import OpenedNode, put_database_aside
@@ -21,19 +21,19 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.install import install, trim
 from kingbus.storage.copy.staging import discard
-from kingbus.storage.directory import DataDirectory, remove_damaged_states
+from kingbus.storage.directory import DataDirectory, remove_damaged_databases
 from kingbus.storage.errors import NoRoomError
 from kingbus.storage.state_store import StateStore
 
 _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 0.5
-COPIES_MAX: Final = 4
+INSTALLED_COPIES_MAX: Final = 4
 """A member that has not caught up after installing this many copies replays the log instead."""
-FAILURES_MAX: Final = 4
+COPY_FAILURES_MAX: Final = 4
 """After this many failed reopenings for a copy, a member replays the log instead of copying."""
-DAMAGES_MAX: Final = 3
-DAMAGES_SECONDS: Final = 600.0
+DATABASE_REPLACEMENTS_MAX: Final = 3
+REPLACEMENT_WINDOW_SECONDS: Final = 600.0
 """A database is replaced at most DAMAGES_MAX times in this period."""
 
 
@@ -49,14 +49,14 @@ class CopyCount:
     @property
     def is_exhausted(self) -> bool:
         """Whether the member has to stop copying, and replay the rest."""
-        return self.installed >= COPIES_MAX or self.failures >= FAILURES_MAX
+        return self.installed >= INSTALLED_COPIES_MAX or self.failures >= COPY_FAILURES_MAX
 
-    def note_installed(self) -> None:
+    def count_installed_copy(self) -> None:
         """Record that a copy of a peer's files has replaced this member's log and index."""
         self.installed += 1
         self.is_trimmed = False
 
-    def note_trimmed(self) -> None:
+    def count_log_trim(self) -> None:
         """Record that the local log was trimmed to make space for a copy of a peer's files.
 
         Only a repeated trim counts as a failure. The first trim drops the index, so the member must
@@ -66,7 +66,7 @@ class CopyCount:
             self.failures += 1
         self.is_trimmed = True
 
-    def note_failed(self) -> None:
+    def count_failed_install(self) -> None:
         """Record a failed attempt to install a copy of a peer's files, or to trim the log for that
         copy.
         """
@@ -87,9 +87,9 @@ class Reopening:
         self._is_damaged = False
         self._donor = ""
         self._copies = CopyCount()
-        self._damaged_at: deque[float] = deque(maxlen=DAMAGES_MAX)
+        self._damaged_at: deque[float] = deque(maxlen=DATABASE_REPLACEMENTS_MAX)
 
-    def note_made_writable(self, opened: OpenedNode) -> None:
+    def record_database_damage(self, opened: OpenedNode) -> None:
         """Record whether the node that was just opened found its database damaged."""
         self._keeps_damage = opened.keeps_damage
         if opened.prepared.path == "restart":
@@ -101,7 +101,9 @@ class Reopening:
         Returns whether such a reopening has been requested.
         """
         now, times = trio.current_time(), self._damaged_at
-        is_hopeless = len(times) == DAMAGES_MAX and now < times[0] + DAMAGES_SECONDS
+        is_hopeless = (
+            len(times) == DATABASE_REPLACEMENTS_MAX and now < times[0] + REPLACEMENT_WINDOW_SECONDS
+        )
         if database.damage and not self._is_damaged and not is_hopeless:
             _log.error("replacing the index", reason=database.damage)
             times.append(now)
@@ -123,41 +125,41 @@ class Reopening:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
                     record(f"repaired its damaged index: replaced it by {how}")
                     self.damage = ""
-            await trio.sleep_until(next_beat(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
     async def watch_lag(self, recipient: Recipient) -> None:
         """Wait until `recipient` has downloaded a copy, then request a reopening to install it."""
         while self._copies.is_exhausted:  # noqa: ASYNC110  # `watch_index` polls for it as well
-            await trio.sleep_until(next_beat(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
         self._staged = await recipient.run()
         self.wanted.set()
 
-    def switch_files(self) -> None:
+    def replace_data_files(self) -> None:
         """Set a damaged database aside and install a downloaded copy, with the node closed.
         Blocks.
         """
         if self._is_damaged:
             put_database_aside(self._data_dir, self.damage)
-            remove_damaged_states(self._data_dir)
+            remove_damaged_databases(self._data_dir)
         if self._staged is not None:
-            self._install(self._staged)
+            self._install_staged_copy(self._staged)
             if self._copies.is_exhausted:
                 discard(self._data_dir)
         self._staged, self._is_damaged = None, False
         self.wanted = trio.Event()
 
-    def _install(self, staged: StagedCopy) -> None:
+    def _install_staged_copy(self, staged: StagedCopy) -> None:
         with DataDirectory.open_existing(self._data_dir) as directory:
             try:
                 if staged.needs_trim:
                     trim(directory, staged.offer)
-                    self._copies.note_trimmed()
+                    self._copies.count_log_trim()
                     _log.info("dropped purged history to make room for a copy")
                 else:
                     install(directory, staged.offer)
-                    self._copies.note_installed()
+                    self._copies.count_installed_copy()
                     _log.info("copy installed", donor=staged.donor, index=staged.offer.applied)
                     self._donor = staged.donor
             except (StaleOfferError, UnfitOfferError, NoRoomError) as error:
-                self._copies.note_failed()
+                self._copies.count_failed_install()
                 _log.warning("the copy was not installed", reason=str(error))

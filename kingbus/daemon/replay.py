@@ -9,10 +9,10 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.disk import NodeDisk
 from kingbus.daemon.packer import SegmentPacker
-from kingbus.node.lag import FAR_ENTRIES
+from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.log import LogStore
 
@@ -42,7 +42,7 @@ class Replay:
         freed.
         """
         node, store = self._node, self._store
-        self._check_behind()
+        self._detect_catch_up()
         if store.spare_bytes - size >= SPARE_SEGMENTS * store.segment_bytes:
             return False
         if store.segment_sizes()[1][-1] + size < store.segment_bytes:
@@ -66,16 +66,16 @@ class Replay:
         """
         node, packer = self._node, self._packer
         while True:
-            if not self._check_behind() and packer.is_catching_up:
+            if not self._detect_catch_up() and packer.is_catching_up:
                 await self._disk.measure()
                 has_all = node.lag.now().has_caught_up and not node.intake.waiting
                 if has_all and not packer.will_free_space():
                     self._set_catching_up(is_on=False)
-            await trio.sleep_until(next_beat(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
-    def _check_behind(self) -> bool:
+    def _detect_catch_up(self) -> bool:
         node = self._node
-        is_behind = node.known_commit - node.applied > FAR_ENTRIES or node.is_behind_members
+        is_behind = node.known_commit - node.applied > FAR_BEHIND_ENTRIES or node.is_behind_members
         if not is_behind or node.leadership.is_ready:
             return False
         if not self._packer.is_catching_up:

@@ -13,24 +13,24 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.retention.purger import REPLICAS_SECONDS
-from kingbus.retention.replica_needs import decode_needs, encode_needs, is_marked
-from kingbus.retention.replica_tracker import IDLE_ASK_SECONDS
-from kingbus.state.retention import Need
+from kingbus.retention.purger import REPLICA_CHECK_SECONDS
+from kingbus.retention.replica_needs import decode_needs, encode_needs, is_forgotten_or_refused
+from kingbus.retention.replica_tracker import IDLE_MEMBER_POLL_SECONDS
+from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import REPLICAS_FILE
+from kingbus.storage.layout import REPLICA_POSITIONS_FILE
 from kingbus.threads import Threads
 
 _log = log.get_logger("daemon")
 
-PRECISION_SECONDS: Final = 60
+LAST_SEEN_PRECISION_SECONDS: Final = 60
 """The precision of the stored last-seen times. Connected replicas cause one write per period."""
 REPLICAS_PER_PAUSE: Final = 100
 """The interval between checks of the table grows by one step for each this many replicas. A
 thousand replicas thus cost no more than a hundred.
 """
-AWAY_SECONDS_MIN: Final = 2 * IDLE_ASK_SECONDS + 1
+RESTORED_AGE_SECONDS_MIN: Final = 2 * IDLE_MEMBER_POLL_SECONDS + 1
 """The minimum age given to a replica from the file, so that it never counts as connected, however
 quick the restart was.
 """
@@ -54,11 +54,11 @@ class ReplicaMemory:
         self._cluster_id = cluster_id
         self._runner = runner
         self._clock = clock
-        self._written: list[tuple[Need, float]] = []
+        self._written: list[tuple[ReplicaRetentionNeed, float]] = []
 
-    def read(self) -> list[Need]:
+    def read(self) -> list[ReplicaRetentionNeed]:
         """Read the table of replicas, adding the time since it was written to each age. Blocks."""
-        path = self._directory.path / REPLICAS_FILE
+        path = self._directory.path / REPLICA_POSITIONS_FILE
         try:
             stored = json.loads(path.read_bytes())
             if stored["cluster_id"] != self._cluster_id:
@@ -76,17 +76,20 @@ class ReplicaMemory:
             return []
         return [_with_added_age(each, passed) for each in needs]
 
-    async def run(self, table: Callable[[], Sequence[Need]]) -> None:
+    async def run(self, table: Callable[[], Sequence[ReplicaRetentionNeed]]) -> None:
         """Write the table of replicas to its file whenever it has changed, until cancelled."""
         while True:
-            await trio.sleep(REPLICAS_SECONDS * (1 + len(self._written) // REPLICAS_PER_PAUSE))
+            await trio.sleep(REPLICA_CHECK_SECONDS * (1 + len(self._written) // REPLICAS_PER_PAUSE))
             await self.keep(table())
 
-    async def keep(self, needs: Sequence[Need]) -> None:
+    async def keep(self, needs: Sequence[ReplicaRetentionNeed]) -> None:
         """Write the table of replicas to its file if it has changed. A failure is only logged."""
         now = self._clock()
         content = [
-            (replace(each, seen_seconds_ago=0), (now - each.seen_seconds_ago) // PRECISION_SECONDS)
+            (
+                replace(each, seen_seconds_ago=0),
+                (now - each.seen_seconds_ago) // LAST_SEEN_PRECISION_SECONDS,
+            )
             for each in needs
         ]
         if content == self._written:
@@ -94,7 +97,7 @@ class ReplicaMemory:
         stored = {"cluster_id": self._cluster_id, "time": now, "replicas": encode_needs(needs)}
         try:
             await self._runner(
-                self._directory.write_file, REPLICAS_FILE, json.dumps(stored).encode()
+                self._directory.write_file, REPLICA_POSITIONS_FILE, json.dumps(stored).encode()
             )
         except StorageError as error:
             _log.debug("the table of replicas was not stored", reason=str(error))
@@ -102,7 +105,12 @@ class ReplicaMemory:
             self._written = content
 
 
-def _with_added_age(need: Need, seconds: float) -> Need:
+def _with_added_age(need: ReplicaRetentionNeed, seconds: float) -> ReplicaRetentionNeed:
     age = need.seen_seconds_ago + seconds
     # A marked entry keeps its exact age, so that it stays newer than the entry that it replaced.
-    return replace(need, seen_seconds_ago=age if is_marked(need) else max(age, AWAY_SECONDS_MIN))
+    return replace(
+        need,
+        seen_seconds_ago=age
+        if is_forgotten_or_refused(need)
+        else max(age, RESTORED_AGE_SECONDS_MIN),
+    )

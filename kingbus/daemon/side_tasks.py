@@ -17,19 +17,19 @@ from kingbus.backoff import Backoff
 from kingbus.problems import Problem
 from kingbus.security.secrets import SecretError
 from kingbus.storage.errors import DamagedDatabaseError, FatalStorageError
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 _log = log.get_logger("daemon")
 
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 30.0
-PROBATION_SECONDS: Final = 15.0
+PROBLEM_CLEAR_SECONDS: Final = 15.0
 """The problem of a failed task is cleared once the task has run this long since its restart."""
-FORGET_SECONDS: Final = 300.0
+BACKOFF_RESET_SECONDS: Final = 300.0
 """After this long without a failure, the back-off begins anew."""
 REASON_CHARACTERS_MAX: Final = 200
 
-_LOG_AND_STATE: Final = (
+_FATAL_MODULE_PREFIXES: Final = (
     "kingbus.raft.",
     "kingbus.state.",
     "kingbus.storage.",
@@ -52,7 +52,7 @@ def is_fatal(error: BaseException) -> bool:
     if isinstance(error, AssertionError):
         frames = traceback.walk_tb(error.__traceback__)
         modules = {frame.f_globals.get("__name__", "") for frame, _ in frames}
-        return any(name.startswith(_LOG_AND_STATE) for name in modules - _NON_FATAL_MODULES)
+        return any(name.startswith(_FATAL_MODULE_PREFIXES) for name in modules - _NON_FATAL_MODULES)
     return isinstance(error, FatalStorageError | DamagedDatabaseError | SecretError)
 
 
@@ -105,12 +105,12 @@ class SideTasks:
         _log.error("a task failed", task=name, exc_info=error)
         now, last = trio.current_time(), self._failures.get(name)
         backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
-        if last is not None and now < last.retry_at + FORGET_SECONDS:
+        if last is not None and now < last.retry_at + BACKOFF_RESET_SECONDS:
             backoff = last.backoff
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         self._failures[name] = _Failure(
-            reason=plain(f"{type(error).__name__}: {error}", REASON_CHARACTERS_MAX),
+            reason=escape_and_truncate(f"{type(error).__name__}: {error}", REASON_CHARACTERS_MAX),
             retry_at=now + backoff.next(),
             backoff=backoff,
         )
@@ -118,7 +118,7 @@ class SideTasks:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for each task that has failed lately."""
         for name, failure in self._failures.items():
-            if trio.current_time() < failure.retry_at + PROBATION_SECONDS:
+            if trio.current_time() < failure.retry_at + PROBLEM_CLEAR_SECONDS:
                 yield Problem(
                     code="task-failed", text=f"its task '{name}' failed: {failure.reason}"
                 )

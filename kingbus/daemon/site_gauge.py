@@ -10,14 +10,14 @@ from kingbus import metrics
 from kingbus.health.checks.finding import Finding
 from kingbus.health.quorum import Quorum
 from kingbus.health.report import Report
-from kingbus.health.site import SEVERITIES, SUCCESSOR, Site, sites_of
-from kingbus.health.status_rows import sources_of
+from kingbus.health.site import SEVERITIES, SUCCESSOR, Site, summarize_channels
+from kingbus.health.status_rows import receiver_status_by_channel
 
-Question = Literal["primary", "commits", "successor", "guards"]
-QUESTIONS: Final[Sequence[Question]] = ("primary", "commits", "successor", "guards")
-NOT_JUDGED: Final = -1
+StatusQuestion = Literal["primary", "commits", "successor", "guards"]
+STATUS_QUESTIONS: Final[Sequence[StatusQuestion]] = ("primary", "commits", "successor", "guards")
+NEUTRAL_ANSWER_VALUE: Final = -1
 """The value of an answer that is neither good nor bad. Other values index `SEVERITIES`."""
-UNKNOWN: Final = "unknown"
+UNKNOWN_ANSWER_TEXT: Final = "unknown"
 
 
 def export_answers(report: Report, findings: Sequence[Finding], now: float) -> None:
@@ -25,46 +25,50 @@ def export_answers(report: Report, findings: Sequence[Finding], now: float) -> N
 
     All series are replaced, so that none remains for a former primary or a removed channel.
     """
-    answers = answers_of(report, findings, now)
+    answers = compute_status_answers(report, findings, now)
     metrics.SITE_ANSWER.clear()
     for (channel, question), (text, value) in answers.items():
         metrics.SITE_ANSWER.labels(channel, question, text).set(value)
 
 
-def answers_of(
+def compute_status_answers(
     report: Report, findings: Sequence[Finding], now: float
-) -> Mapping[tuple[str, Question], tuple[str, int]]:
+) -> Mapping[tuple[str, StatusQuestion], tuple[str, int]]:
     """Return a short text and a metric value for each summary line of `kingbus status`.
 
     The keys are the channel's name and the line's topic: primary, commits, successor or guards.
     """
     sources = {"": report["source"], **report["named_sources"]}
-    answers = {(name, each): (UNKNOWN, NOT_JUDGED) for name in sources for each in QUESTIONS}
+    answers = {
+        (name, each): (UNKNOWN_ANSWER_TEXT, NEUTRAL_ANSWER_VALUE)
+        for name in sources
+        for each in STATUS_QUESTIONS
+    }
     try:
         if not Quorum(report["cluster"]).has_leader:
             return answers
-        sites = {site["channel"]: site for site in sites_of(report, findings, now)}
+        sites = {site["channel"]: site for site in summarize_channels(report, findings, now)}
     except (LookupError, TypeError, ValueError):
         # The report contains other members' replies. A malformed reply must not end this node.
         return answers
-    configured = sources_of(report)
+    configured = receiver_status_by_channel(report)
     for channel, question in answers:
         if site := sites.get(channel):
             value = SEVERITIES.index(site[question]["severity"])
             answers[channel, question] = _short_text(site, question), value
         elif sources[channel].get("status") is not None:
             text = "only a relay" if channel in configured else "no source"
-            answers[channel, question] = text, NOT_JUDGED
+            answers[channel, question] = text, NEUTRAL_ANSWER_VALUE
     return answers
 
 
-def _short_text(site: Site, question: Question) -> str:
+def _short_text(site: Site, question: StatusQuestion) -> str:
     """Return an answer without the explanation that follows its colon.
 
     An explanation may contain times and GTIDs, and would start a new series at every scrape.
     """
     text = site[question]["text"].partition(": ")[0]
-    if question != "successor" or text == UNKNOWN:
+    if question != "successor" or text == UNKNOWN_ANSWER_TEXT:
         return text
     chosen = (row["address"] for row in site["instances"] if row["fitness"] == SUCCESSOR)
     return next(chosen, text if site[question]["severity"] == "ok" else "nobody")

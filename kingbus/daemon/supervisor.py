@@ -15,9 +15,9 @@ from kingbus import log
 
 _log = log.get_logger("daemon")
 
-READY: Final = "READY=1"
-ALIVE: Final = "WATCHDOG=1"
-STOPPING: Final = "STOPPING=1"
+SYSTEMD_READY_MESSAGE: Final = "READY=1"
+SYSTEMD_WATCHDOG_MESSAGE: Final = "WATCHDOG=1"
+SYSTEMD_STOPPING_MESSAGE: Final = "STOPPING=1"
 RETRY_SECONDS: Final = 0.1
 
 
@@ -34,23 +34,23 @@ async def notify_service_manager(stopping: trio.Event) -> None:
     # A leading `@` in NOTIFY_SOCKET stands for a Linux abstract socket, whose name begins with a
     # zero byte.
     address = "\0" + path[1:] if path.startswith("@") else path
-    await _send_state(address, READY)
+    await _send_systemd_message(address, SYSTEMD_READY_MESSAGE)
     while True:
-        with trio.move_on_after(_watchdog_seconds() / 3):
+        with trio.move_on_after(_watchdog_timeout_seconds() / 3):
             await stopping.wait()
             break
-        await _send_state(address, ALIVE)
-    await _send_state(address, STOPPING)
+        await _send_systemd_message(address, SYSTEMD_WATCHDOG_MESSAGE)
+    await _send_systemd_message(address, SYSTEMD_STOPPING_MESSAGE)
 
 
-def _watchdog_seconds() -> float:
+def _watchdog_timeout_seconds() -> float:
     """Return how long the service manager waits for a report before it restarts the node."""
     period, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
     is_meant = os.environ.get("WATCHDOG_PID", own) == own
     return int(period) / 1e6 if is_meant and period.isdecimal() and int(period) else math.inf
 
 
-async def _send_state(address: str, state: str) -> None:
+async def _send_systemd_message(address: str, state: str) -> None:
     while True:
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as opened:

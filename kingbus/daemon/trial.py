@@ -13,7 +13,7 @@ from kingbus.config import ArchiveSection
 from kingbus.durable_files import replace_file, sync_directory
 from kingbus.storage.layout import RESTORED_FILE
 
-TRIAL_TEXT: Final = (
+TRIAL_WARNING_TEXT: Final = (
     "this cluster is a trial restore: it pulls under a server id of its own and acknowledges no "
     "semi-sync commit; to replace a lost cluster, restore again with --take-over"
 )
@@ -28,7 +28,7 @@ def place_of(archive: ArchiveSection | None) -> str:
     return str(Path(archive.to).resolve())
 
 
-def note_restore(data_dir: Path, archive: ArchiveSection | None) -> None:
+def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> None:
     """Record in the data directory which archive it was restored from. Blocks.
 
     With None the record is removed, so that the cluster takes over whatever archive it has.
@@ -51,5 +51,5 @@ def begins_trial(data_dir: Path, archive: ArchiveSection | None) -> bool:
     if path.exists() and path.read_text().strip() == place_of(archive):
         # Remove the record of the restore, so that this cluster remains the replacement even if its
         # archive moves later.
-        note_restore(data_dir, None)
+        record_restore_origin(data_dir, None)
     return path.exists()

@@ -11,7 +11,7 @@ import trio
 
 from kingbus import metrics
 
-RECORDED_SECONDS_MIN = 0.005
+RECORDED_ITERATION_SECONDS_MIN = 0.005
 """Shorter iterations of the event loop delay nothing, and are left out of the histogram."""
 
 
@@ -30,7 +30,7 @@ class LoopLatencyWatch(trio.abc.Instrument):
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
         """Record the duration of the iteration of the event loop that has just ended."""
         seconds = self._clock() - self._began
-        if seconds >= RECORDED_SECONDS_MIN:
+        if seconds >= RECORDED_ITERATION_SECONDS_MIN:
             metrics.LOOP_TURN_SECONDS.observe(seconds)
         if seconds > self._longest:
             self._longest = seconds

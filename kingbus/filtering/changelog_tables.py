@@ -11,9 +11,9 @@ checkpoints in `_T_ghk`, which gh-ost reads only at the source.
 import re
 from typing import Final
 
-from kingbus.inputs.table_patterns import TablePatterns, is_working_copy
+from kingbus.inputs.table_patterns import TablePatterns, is_schema_change_copy
 
-_CHANGELOG: Final = re.compile(r"_(.+)_ghc", re.DOTALL)
+_GHOST_CHANGELOG_PATTERN: Final = re.compile(r"_(.+)_ghc", re.DOTALL)
 
 
 class WithChangelogTables(TablePatterns):
@@ -25,8 +25,8 @@ class WithChangelogTables(TablePatterns):
         """Return whether the patterns match the table, or name the table whose changelog it is."""
         if super().matches(db, table):
             return True
-        changelog = _CHANGELOG.fullmatch(table)
+        changelog = _GHOST_CHANGELOG_PATTERN.fullmatch(table)
         # Never add a changelog table that the user's patterns explicitly exclude.
-        if changelog is None or self.cannot_add(db, table):
+        if changelog is None or self.is_blocked_by_exclusion(db, table):
             return False
-        return super().matches(db, changelog[1]) and not is_working_copy(changelog[1])
+        return super().matches(db, changelog[1]) and not is_schema_change_copy(changelog[1])

@@ -8,24 +8,39 @@ of their statement.
 from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import EventType, name_of
+from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.events import table_id
-from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb import COMPLETED_XA, STANDALONE, MariaDBGtid, as_begin
-from kingbus.binlog.table_map import BODY_AT, TRUNCATED, table_names
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.mariadb import (
+    FLAG_COMPLETED_XA,
+    FLAG_STANDALONE,
+    MariaDBGtid,
+    as_ordinary_gtid_event,
+)
+from kingbus.binlog.table_map import (
+    ROW_EVENT_BODY_OFFSET,
+    TRUNCATED_EVENT_MESSAGE,
+    read_schema_and_table,
+)
 from kingbus.filtering import kinds
-from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
+from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
 from kingbus.filtering.outbox import NeedsGtidsError, Outbox, UnfilterableError, WrongTablesError
-from kingbus.filtering.savepoints import NAMES_MAX, Savepoints
-from kingbus.filtering.statements import Action, Ruling, StatementFilter
+from kingbus.filtering.savepoints import SAVEPOINTS_MAX, SavepointRenamer
+from kingbus.filtering.statements import Action, FilterDecision, StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.statements.query_events import Frame, Query, bare_query, completed_xid, frame_of
+from kingbus.statements.query_events import (
+    Query,
+    TransactionBoundary,
+    build_minimal_query_body,
+    classify_boundary_statement,
+    completed_xid,
+)
 
-HELD_BYTES_MAX: Final = 16 << 20
+HELD_STATEMENT_BYTES_MAX: Final = 16 << 20
 """The most bytes of table maps or variables that are held back for one statement."""
-SUPPRESS_USE: Final = b"\x08\0"
-COMMIT: Final = bare_query(b"COMMIT")
-_PREPARED_MAX: Final = 10_000
+SUPPRESS_USE_FLAG_BYTES: Final = b"\x08\0"
+COMMIT_QUERY_BODY: Final = build_minimal_query_body(b"COMMIT")
+_TRACKED_XA_TRANSACTIONS_MAX: Final = 10_000
 _XA_START: Final = b"XA START"
 _XID_BYTES: Final = 8
 
@@ -40,9 +55,9 @@ class NeedsEarlierLogError(Exception):
     """
 
 
-def is_wanted(patterns: TablePatterns, table_map: BytesLike) -> bool:
+def is_table_allowed(patterns: TablePatterns, table_map: BytesLike) -> bool:
     """Return whether the user may see the table of a TABLE_MAP event. Raises UnfilterableError."""
-    database, table = map(_name, table_names(table_map)[:2])
+    database, table = map(_decode_name, read_schema_and_table(table_map)[:2])
     if patterns.matches(database, table):
         return True
     if reason := patterns.case_error(database, table):
@@ -50,7 +65,7 @@ def is_wanted(patterns: TablePatterns, table_map: BytesLike) -> bool:
     return False
 
 
-def _name(name: bytes) -> str:
+def _decode_name(name: bytes) -> str:
     return name.decode("utf-8", "surrogateescape")
 
 
@@ -87,7 +102,7 @@ class EventFilter:
         # statement.
         self._tables: dict[int, bool] = {}
         self._maps: list[_HeldEvent] = []
-        self._savepoints = Savepoints()
+        self._savepoints = SavepointRenamer()
         self._maps_sent = 0
         self._held_bytes = 0
         self._rows: _HeldEvent | None = None
@@ -96,27 +111,27 @@ class EventFilter:
         self._payload_log_pos = 0
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_between_statements(self) -> bool:
         """Whether the filter is between two statements, and holds back no event."""
         return not (self._gtid or self._held_bytes or self._xa)
 
     @property
-    def withholds(self) -> bool:
+    def is_holding_back_gtid(self) -> bool:
         """Whether the filter still holds back the current transaction's GTID event, so that nothing
         of the transaction has been output.
         """
         return self._gtid is not None
 
-    def note_run(self, *, ends_any: bool, is_begun: bool, is_empty: bool) -> None:
+    def sync_after_bulk_filter(self, *, ends_any: bool, is_begun: bool, is_empty: bool) -> None:
         """Update the state after `row_runs` has filtered whole statements in bulk.
 
         `ends_any` says that a transaction ended among them.
         """
         self.is_begun, self.is_empty, self._begin_end = is_begun, is_empty, 0
         if ends_any:
-            self._savepoints = Savepoints()
+            self._savepoints = SavepointRenamer()
 
-    def enter_payload(self, start: int, end: int) -> None:
+    def begin_compressed_payload(self, start: int, end: int) -> None:
         """Record that the transaction's remaining events come from the compressed event
         `start`-`end`.
         """
@@ -129,29 +144,35 @@ class EventFilter:
 
         If `event` is only the beginning, the caller passes the rest directly to `out`.
         """
-        kind = kinds.OF_TYPE[event[EVENT_TYPE_AT]]
+        kind = kinds.KIND_OF_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
         if kind == kinds.ROWS:
-            self._take_rows(event, size, end)
+            self._handle_row_event(event, size, end)
         elif kind == kinds.DROPPED:
             pass
         elif kind == kinds.CONTEXT:
-            self._held_bytes += size if len(event) == size else HELD_BYTES_MAX + 1
-            if self._held_bytes <= HELD_BYTES_MAX:
+            self._held_bytes += size if len(event) == size else HELD_STATEMENT_BYTES_MAX + 1
+            if self._held_bytes <= HELD_STATEMENT_BYTES_MAX:
                 self._context.append((bytes(event), end))
         elif len(event) < size:
             raise UnfilterableError("it has a statement of 16 MiB or more")
         elif kind == kinds.MAP:
-            self._take_map(event, end)
+            self._handle_table_map(event, end)
         elif kind == kinds.GTID:
-            self._take_gtid(event, end)
+            self._handle_gtid(event, end)
         elif kind == kinds.QUERY:
-            self._take_query(event, end)
+            self._handle_query(event, end)
         elif kind == kinds.END:
-            self._add_frame(event, end, Frame.ENDS)
+            self._emit_boundary_event(event, end, TransactionBoundary.ENDS)
         elif kind == kinds.INCIDENT:
-            self._add_frame(event, end, Frame.INSIDE if self.is_begun else Frame.ENDS)
+            self._emit_boundary_event(
+                event,
+                end,
+                TransactionBoundary.INSIDE if self.is_begun else TransactionBoundary.ENDS,
+            )
         else:
-            raise UnfilterableError(f"it has an unexpected event ({name_of(event[EVENT_TYPE_AT])})")
+            raise UnfilterableError(
+                f"it has an unexpected event ({event_type_name(event[EVENT_TYPE_OFFSET])})"
+            )
 
     def _add(self, event: BytesLike, end: int, size: int = 0) -> None:
         log_pos = None
@@ -165,82 +186,88 @@ class EventFilter:
 
     # -- frames -----------------------------------------------------------------------------
 
-    def _take_gtid(self, event: BytesLike, end: int) -> None:
+    def _handle_gtid(self, event: BytesLike, end: int) -> None:
         self._end_statement()
         self._gtid, self.is_begun = (bytes(event), end), False
-        is_mariadb = event[EVENT_TYPE_AT] == EventType.GTID_MARIADB
-        if is_mariadb and not MariaDBGtid.decode(event).flags & (STANDALONE | COMPLETED_XA):
+        is_mariadb = event[EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB
+        if is_mariadb and not MariaDBGtid.decode(event).flags & (
+            FLAG_STANDALONE | FLAG_COMPLETED_XA
+        ):
             self.is_begun = True
-            self._release_gtid()
+            self._emit_held_gtid()
 
-    def _release_gtid(self) -> None:
+    def _emit_held_gtid(self) -> None:
         if self._gtid is not None:
             self._out.add(*self._gtid)
             self._gtid = None
 
-    def _add_frame(self, event: BytesLike, end: int, frame: Frame) -> None:
+    def _emit_boundary_event(self, event: BytesLike, end: int, frame: TransactionBoundary) -> None:
         self._end_statement()
-        self.is_begun = frame is not Frame.ENDS
+        self.is_begun = frame is not TransactionBoundary.ENDS
         if not self.is_begun:
-            self._add_end(event, end)
+            self._emit_transaction_end(event, end)
         elif self._xa is not None:
             self._xa.append((bytes(event), end))
-            if len(self._xa) > NAMES_MAX:
-                raise UnfilterableError(f"it has more than {NAMES_MAX} savepoints")
+            if len(self._xa) > SAVEPOINTS_MAX:
+                raise UnfilterableError(f"it has more than {SAVEPOINTS_MAX} savepoints")
         else:
-            self._release_gtid()
+            self._emit_held_gtid()
             self._add(event, end)
-            self.is_empty, self._begin_end = frame is Frame.BEGINS, end
+            self.is_empty, self._begin_end = frame is TransactionBoundary.BEGINS, end
 
-    def _add_end(self, event: BytesLike, end: int) -> None:
-        out, type_, spare = self._out, event[EVENT_TYPE_AT], 0
+    def _emit_transaction_end(self, event: BytesLike, end: int) -> None:
+        out, type_, spare = self._out, event[EVENT_TYPE_OFFSET], 0
         if self._xid and type_ == EventType.XA_PREPARE and not any(event[HEADER_BYTES:][:1]):
-            if len(self.emptied) >= _PREPARED_MAX:
+            if len(self.emptied) >= _TRACKED_XA_TRANSACTIONS_MAX:
                 del self.emptied[next(iter(self.emptied))]
             self.emptied[self._xid] = self._xa is not None
         if self._xa is not None:
-            self._add_begin(*self._xa[0])
-        self._release_gtid()
+            self._emit_begin(*self._xa[0])
+        self._emit_held_gtid()
         if out.is_for_mysql and self.is_empty and (self._xa or type_ == EventType.XID):
             smallest = HEADER_BYTES + out.crc_bytes
-            spare = end - self._begin_end - smallest - len(COMMIT)
-            size = len(COMMIT) + spare if out.pads and spare < smallest else 0
-            event = _event_with_header_of(event, EventType.QUERY, bare_query(b"COMMIT", size))
+            spare = end - self._begin_end - smallest - len(COMMIT_QUERY_BODY)
+            size = len(COMMIT_QUERY_BODY) + spare if out.pads and spare < smallest else 0
+            event = _event_with_header_of(
+                event, EventType.QUERY, build_minimal_query_body(b"COMMIT", size)
+            )
         out.add(event, end, None if self._payload is None else end)
         if spare < 0 and self._payload is None:
-            out.overrun()
-        out.mark_whole()
-        self._payload, self._savepoints = None, Savepoints()
+            out.record_overrun()
+        out.mark_transaction_complete()
+        self._payload, self._savepoints = None, SavepointRenamer()
         self._xa, self._xid, self.is_empty = None, b"", False
 
-    def _take_frame(self, query: Query, text: bytes, end: int, frame: Frame) -> None:
+    def _handle_boundary_query(
+        self, query: Query, text: bytes, end: int, frame: TransactionBoundary
+    ) -> None:
         event = query.as_frame(pads=self._out.pads)
         if self._out.is_for_mysql and text.startswith(_XA_START):
             self._xa, self._xid = [], text.removeprefix(_XA_START)
         if self.emptied.pop(completed_xid(text), False):
-            self._add_empty(event, end)
+            self._emit_empty_transaction(event, end)
         else:
-            self._add_frame(event, end, frame)
+            self._emit_boundary_event(event, end, frame)
 
     # -- rows -------------------------------------------------------------------------------
 
-    def _take_map(self, event: BytesLike, end: int) -> None:
+    def _handle_table_map(self, event: BytesLike, end: int) -> None:
         self._held_bytes += len(event)
-        if self._held_bytes > HELD_BYTES_MAX:
+        if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
             raise UnfilterableError("one of its statements has too many tables")
-        wanted = self._tables[table_id(event)] = is_wanted(self._patterns, event)
+        wanted = self._tables[table_id(event)] = is_table_allowed(self._patterns, event)
         if wanted:
             self._maps.append((bytes(event), end))
 
-    def _take_rows(self, event: BytesLike, size: int, end: int) -> None:
-        if len(event) <= BODY_AT:
-            raise MalformedEventError(TRUNCATED)
+    def _handle_row_event(self, event: BytesLike, size: int, end: int) -> None:
+        if len(event) <= ROW_EVENT_BODY_OFFSET:
+            raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         wanted = self._tables.get(table_id(event))
         if wanted is None:
             raise UnfilterableError("it has rows without the name of their table")
-        is_last = event[ROWS_FLAGS_AT] & STATEMENT_END
+        is_last = event[ROW_EVENT_FLAGS_OFFSET] & STATEMENT_END_FLAG
         if wanted:
-            self._release_before_rows()
+            self._emit_held_events()
             if is_last or all(self._tables.values()):
                 self._add(event, end, size)
             elif len(event) == size:
@@ -248,14 +275,14 @@ class EventFilter:
             else:
                 # This event is too large to hold back, so mark it as the end of its statement. Any
                 # further rows that pass the filter become a statement of their own.
-                self._add(_with_statement_end(event[:BODY_AT]), end, size)
-                self._out.more(memoryview(event)[BODY_AT:])
+                self._add(_with_statement_end(event[:ROW_EVENT_BODY_OFFSET]), end, size)
+                self._out.more(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
                 self._ended_early = True
         if is_last:
             self._end_statement()
 
-    def _release_before_rows(self) -> None:
-        self._release_gtid()
+    def _emit_held_events(self) -> None:
+        self._emit_held_gtid()
         for held in self._xa or ():
             self._add(*held)
         self._xa, self.is_empty = None, False
@@ -278,13 +305,13 @@ class EventFilter:
 
     # -- statements -------------------------------------------------------------------------
 
-    def _take_query(self, event: BytesLike, end: int) -> None:
+    def _handle_query(self, event: BytesLike, end: int) -> None:
         query = Query.decode(event)
         text, pads = query.text(), self._out.pads
-        if frame := frame_of(text):
-            self._take_frame(query, text, end, frame)
+        if frame := classify_boundary_statement(text):
+            self._handle_boundary_query(query, text, end, frame)
             return
-        verdict = self._verdict(query, text)
+        verdict = self._judge_statement(query, text)
         if verdict.assumes_no_trigger and not self._has_asked:
             self._has_asked = True
             raise NeedsEarlierLogError
@@ -293,11 +320,11 @@ class EventFilter:
         if verdict.action is Action.DROP:
             self._end_statement()
             if not self.is_begun:
-                self._add_empty(event, end)
+                self._emit_empty_transaction(event, end)
             return
-        if event[EVENT_TYPE_AT] == EventType.EXECUTE_LOAD_QUERY:
+        if event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY:
             raise UnfilterableError("it has LOAD DATA in statement format")
-        if self._held_bytes > HELD_BYTES_MAX:
+        if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
             raise UnfilterableError("it has a statement with more than 16 MiB of variables")
         if verdict.action is Action.REPLACE and query.has_failed:
             raise UnfilterableError(
@@ -309,44 +336,52 @@ class EventFilter:
             pads=pads,
         )
         for held in self._context:
-            self._release_gtid()
+            self._emit_held_gtid()
             self._add(*held)
-        self._add_frame(changed, end, Frame.INSIDE if self.is_begun else Frame.ENDS)
+        self._emit_boundary_event(
+            changed, end, TransactionBoundary.INSIDE if self.is_begun else TransactionBoundary.ENDS
+        )
         if len(changed) > len(event):
-            self._note_growth()
+            self._handle_longer_statement()
 
-    def _verdict(self, query: Query, text: bytes) -> Ruling:
+    def _judge_statement(self, query: Query, text: bytes) -> FilterDecision:
         if renamed := self._savepoints.renamed(text, query.sql_mode):
-            return Ruling(Action.REPLACE, text=renamed, database="")
+            return FilterDecision(Action.REPLACE, text=renamed, database="")
         return self.statements.judge(query, text, self._out.server_version)
 
-    def _add_empty(self, event: BytesLike, end: int) -> None:
+    def _emit_empty_transaction(self, event: BytesLike, end: int) -> None:
         """Add an empty transaction in place of a dropped statement that was a transaction by
         itself.
         """
-        if self._gtid is not None and self._gtid[0][EVENT_TYPE_AT] == EventType.GTID_MARIADB:
-            self._gtid = as_begin(self._gtid[0]), self._gtid[1]
-            self._add_frame(_event_with_header_of(event, EventType.QUERY, COMMIT), end, Frame.ENDS)
+        if self._gtid is not None and self._gtid[0][EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB:
+            self._gtid = as_ordinary_gtid_event(self._gtid[0]), self._gtid[1]
+            self._emit_boundary_event(
+                _event_with_header_of(event, EventType.QUERY, COMMIT_QUERY_BODY),
+                end,
+                TransactionBoundary.ENDS,
+            )
             return
-        self._add_begin(event, end)
-        self._add_frame(
-            _event_with_header_of(event, EventType.XID, bytes(_XID_BYTES)), end, Frame.ENDS
+        self._emit_begin(event, end)
+        self._emit_boundary_event(
+            _event_with_header_of(event, EventType.XID, bytes(_XID_BYTES)),
+            end,
+            TransactionBoundary.ENDS,
         )
 
-    def _add_begin(self, event: BytesLike, end: int) -> None:
+    def _emit_begin(self, event: BytesLike, end: int) -> None:
         """Add a BEGIN event that takes the position of this event's first bytes."""
-        self._release_gtid()
-        begin = _event_with_header_of(event, EventType.QUERY, bare_query(b"BEGIN"))
+        self._emit_held_gtid()
+        begin = _event_with_header_of(event, EventType.QUERY, build_minimal_query_body(b"BEGIN"))
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)
         if self._payload is None:
             self._out.add(begin, self._begin_end, self._begin_end)
         else:
             self._add(begin, end)
 
-    def _note_growth(self) -> None:
+    def _handle_longer_statement(self) -> None:
         if not self.is_begun:
-            self._out.overrun()
-            self._out.mark_whole()
+            self._out.record_overrun()
+            self._out.mark_transaction_complete()
         elif self._out.stamps:
             raise NeedsGtidsError("it has a statement that gets longer")
         else:
@@ -355,12 +390,12 @@ class EventFilter:
 
 def _with_statement_end(rows: BytesLike) -> bytearray:
     changed = bytearray(rows)
-    changed[ROWS_FLAGS_AT] |= STATEMENT_END
+    changed[ROW_EVENT_FLAGS_OFFSET] |= STATEMENT_END_FLAG
     return changed
 
 
 def _event_with_header_of(event: BytesLike, type_: int, body: bytes) -> bytearray:
     """Build an event of another type and body, with the time, server id and position of `event`."""
-    head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE
-    head[EVENT_TYPE_AT] = type_
+    head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE_FLAG_BYTES
+    head[EVENT_TYPE_OFFSET] = type_
     return head + body

@@ -4,7 +4,7 @@ ends the dump.
 
 from typing import Final
 
-from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import TABLE_ID_BYTES
 from kingbus.binlog.header import HEADER_BYTES
 
@@ -12,13 +12,13 @@ from kingbus.binlog.header import HEADER_BYTES
 # enum.
 UNKNOWN, GTID, END, QUERY, MAP, ROWS, DROPPED, FILE, CONTEXT, PAYLOAD, INCIDENT = range(11)
 
-_TYPES: Final = {
+_EVENT_NAMES_BY_KIND: Final = {
     GTID: "GTID ANONYMOUS_GTID GTID_TAGGED GTID_MARIADB",
     END: "XID XA_PREPARE",
     QUERY: "QUERY QUERY_COMPRESSED EXECUTE_LOAD_QUERY",
     MAP: "TABLE_MAP",
     ROWS: " ".join(
-        each.name for each in EventType if each in ROWS_TYPES or "ROWS_COMPRESSED" in each.name
+        each.name for each in EventType if each in ROW_EVENT_TYPES or "ROWS_COMPRESSED" in each.name
     ),
     # Drop these events, because a statement's text can quote any table even if it changes only the
     # user's tables.
@@ -30,11 +30,15 @@ _TYPES: Final = {
     PAYLOAD: "TRANSACTION_PAYLOAD",
     INCIDENT: "INCIDENT",
 }
-_KINDS: Final = {
-    int(EventType[name]): kind for kind, names in _TYPES.items() for name in names.split()
+_KIND_BY_TYPE_NUMBER: Final = {
+    int(EventType[name]): kind
+    for kind, names in _EVENT_NAMES_BY_KIND.items()
+    for name in names.split()
 }
-OF_TYPE: Final = bytes(_KINDS.get(number, UNKNOWN) for number in range(256))
+KIND_OF_EVENT_TYPE: Final = bytes(
+    _KIND_BY_TYPE_NUMBER.get(number, UNKNOWN) for number in range(256)
+)
 
-ROWS_FLAGS_AT: Final = HEADER_BYTES + TABLE_ID_BYTES
-STATEMENT_END: Final = 0x01
+ROW_EVENT_FLAGS_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES
+STATEMENT_END_FLAG: Final = 0x01
 """The flag of a statement's last row event, at which a replica closes the statement's tables."""

@@ -16,15 +16,15 @@ from numpy.typing import NDArray
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_AT, HEADER_BYTES, BytesLike
-from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
 
-CHUNK_BYTES: Final = 512 << 10
+OUTPUT_CHUNK_BYTES: Final = 512 << 10
 _U32: Final = Struct("<I")
 _SERVER_ID_AT, _LOG_POS_AT = 5, 13
-_IGNORABLE: Final = 0x80
+_FLAG_IGNORABLE: Final = 0x80
 
 
 class UnfilterableError(KingbusError):
@@ -60,7 +60,7 @@ class Packets:
 
 
 @dataclass(frozen=True, slots=True)
-class Overrun:
+class PositionOverrun:
     """A marker that the transaction ending at `position` got longer, so a replica has counted too
     far.
     """
@@ -68,11 +68,11 @@ class Overrun:
     position: int
 
 
-def filler(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
+def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
     """Build an event that MySQL ignores, of this size or else of the smallest possible size."""
     body = bytes(max(0, size - HEADER_BYTES - CRC_BYTES * crc))
     return build_event(
-        EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_IGNORABLE
+        EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_FLAG_IGNORABLE
     )
 
 
@@ -103,7 +103,7 @@ class Outbox:
         """
         self.size = 0
         """The number of bytes that wait to be returned by `take`, not counting filler events."""
-        self._items: list[tuple[bytearray, int] | range | Packets | Overrun] = []
+        self._items: list[tuple[bytearray, int] | range | Packets | PositionOverrun] = []
         self._whole = 0  # This many of the items belong to complete transactions.
         self._server_id = 0
         # The following fields track a large event that is added in parts.
@@ -129,12 +129,12 @@ class Outbox:
             return
         if self.pads:
             self._server_id = _U32.unpack_from(part, _SERVER_ID_AT)[0]
-            self._pad_to(end - size - self.crc_bytes)
+            self._pad_to_position(end - size - self.crc_bytes)
         head = bytearray(part[:HEADER_BYTES])
-        _U32.pack_into(head, EVENT_SIZE_AT, size + self.crc_bytes)
+        _U32.pack_into(head, EVENT_SIZE_OFFSET, size + self.crc_bytes)
         if log_pos is not None or self.stamps:
             _U32.pack_into(head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF)
-        self._packet = bytearray(PACKET_HEADER + 1) + head
+        self._packet = bytearray(PACKET_HEADER_BYTES + 1) + head
         self._left, self._crc, self._end = size - HEADER_BYTES, crc32(head), end
         self._is_continued = False
         self.more(memoryview(part)[HEADER_BYTES:])
@@ -155,17 +155,21 @@ class Outbox:
             self._close_packet()
 
     def _write(self, part: bytes | memoryview) -> None:
-        while len(part) >= (room := PACKET_HEADER + PACKET_LENGTH_MAX - len(self._packet)):
+        while len(part) >= (room := PACKET_HEADER_BYTES + PACKET_LENGTH_MAX - len(self._packet)):
             self._packet += part[:room]
             self._close_packet()
-            self._packet, self._is_continued, part = bytearray(PACKET_HEADER), True, part[room:]
+            self._packet, self._is_continued, part = (
+                bytearray(PACKET_HEADER_BYTES),
+                True,
+                part[room:],
+            )
         self._packet += part
 
     def _close_packet(self) -> None:
         packet, self._packet = self._packet, bytearray()
-        _U32.pack_into(packet, 0, len(packet) - PACKET_HEADER)
+        _U32.pack_into(packet, 0, len(packet) - PACKET_HEADER_BYTES)
         self.size += len(packet)
-        if self._is_continued or len(packet) > CHUNK_BYTES:
+        if self._is_continued or len(packet) > OUTPUT_CHUNK_BYTES:
             offsets = np.zeros(1, np.int64)
             self._items.append(
                 Packets(memoryview(packet), offsets, self.position, self._is_continued)
@@ -173,21 +177,21 @@ class Outbox:
         else:
             self._items.append((packet, self.position))
 
-    def _pad_to(self, position: int) -> None:
+    def _pad_to_position(self, position: int) -> None:
         gap = range(max(self.position, self.start), position)
         if len(gap) >= HEADER_BYTES + self.crc_bytes:
             self._items.append(gap)
         elif gap.start != position and self.position < self.start:
             raise NoEventThereError("no event starts at this position")
 
-    def overrun(self) -> None:
+    def record_overrun(self) -> None:
         """Record that filtering made the transaction that has just ended longer, so that the
         replica's position must be corrected.
         """
         if self.position > self.start:
-            self._items.append(Overrun(self.position))
+            self._items.append(PositionOverrun(self.position))
 
-    def mark_whole(self) -> None:
+    def mark_transaction_complete(self) -> None:
         """Record that no transaction is open, so `withdraw` keeps everything that was added so
         far.
         """
@@ -198,12 +202,12 @@ class Outbox:
         del self._items[self._whole :]
         self._packet = bytearray()
 
-    def take(self) -> Iterator[Packets | Overrun]:
+    def take(self) -> Iterator[Packets | PositionOverrun]:
         """Yield and remove everything that was added, joining small packets into chunks."""
         run: list[bytearray] = []
         size = end = 0
-        for item in self._with_fillers():
-            if run and (size > CHUNK_BYTES or not isinstance(item, tuple)):
+        for item in self._drain_with_fillers():
+            if run and (size > OUTPUT_CHUNK_BYTES or not isinstance(item, tuple)):
                 yield _join_packets(run, end)
                 run, size = [], 0
             if isinstance(item, tuple):
@@ -215,7 +219,7 @@ class Outbox:
         if run:
             yield _join_packets(run, end)
 
-    def _with_fillers(self) -> Iterator[tuple[bytearray, int] | Packets | Overrun]:
+    def _drain_with_fillers(self) -> Iterator[tuple[bytearray, int] | Packets | PositionOverrun]:
         items, self._items, self._whole, self.size = self._items, [], 0, 0
         for item in items:
             if not isinstance(item, range):
@@ -223,9 +227,11 @@ class Outbox:
                 continue
             at = item.start
             while left := item.stop - at:
-                size = left if left < 2 * CHUNK_BYTES else CHUNK_BYTES
+                size = left if left < 2 * OUTPUT_CHUNK_BYTES else OUTPUT_CHUNK_BYTES
                 at += size
-                event = filler(size, at, server_id=self._server_id, crc=bool(self.crc_bytes))
+                event = build_filler_event(
+                    size, at, server_id=self._server_id, crc=bool(self.crc_bytes)
+                )
                 yield bytearray(_U32.pack(size + 1) + b"\0" + event), at
 
 

@@ -8,16 +8,18 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-OPTION: Final = "--tables"
+TABLES_OPTION_NAME: Final = "--tables"
 """The option by which error messages refer to the list of tables."""
 
-_HEAD: Final = "Transaction {} cannot be filtered by " + OPTION
-_REASON: Final = " Reason: "
-_TEXT: Final = re.compile(_HEAD.format(r"(\S+)") + rf"\.(.*?){_REASON}(.*)")
+_REFUSAL_PREFIX_TEMPLATE: Final = "Transaction {} cannot be filtered by " + TABLES_OPTION_NAME
+_REASON_SEPARATOR: Final = " Reason: "
+_REFUSAL_PATTERN: Final = re.compile(
+    _REFUSAL_PREFIX_TEMPLATE.format(r"(\S+)") + rf"\.(.*?){_REASON_SEPARATOR}(.*)"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Refusal:
+class FilterRefusal:
     """A parsed error about a transaction that cannot be filtered.
 
     `may_skip` says that later transactions are filtered correctly if this one is skipped.
@@ -28,23 +30,23 @@ class Refusal:
     may_skip: bool
 
 
-def refusal_text(transaction: str, reason: str, way_past: str) -> str:
+def format_filter_refusal(transaction: str, reason: str, way_past: str) -> str:
     """Format the error message for a transaction that the table filter cannot handle. `way_past`
     tells the user how to skip the transaction, and is "" if it must not be skipped.
     """
     advice = f" Wait until all before it is applied, {way_past}." if way_past else ""
     # The reason is last, because MySQL 5.6 shows only 320 characters.
-    return f"{_HEAD.format(transaction)}.{advice}{_REASON}{reason}"
+    return f"{_REFUSAL_PREFIX_TEMPLATE.format(transaction)}.{advice}{_REASON_SEPARATOR}{reason}"
 
 
-def refusal_in(text: str) -> Refusal | None:
+def parse_filter_refusal(text: str) -> FilterRefusal | None:
     """Parse the table filter's refusal out of a replica's error message (Last_IO_Error). Return
     None if the message is about something else.
     """
-    found = _TEXT.search(text)
-    return found and Refusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))
+    found = _REFUSAL_PATTERN.search(text)
+    return found and FilterRefusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))
 
 
-def reason_for(option: str, reason: str) -> str:
+def reword_for_option(option: str, reason: str) -> str:
     """Reword a reason for a command that names its tables with another option."""
-    return reason.replace(OPTION, option)
+    return reason.replace(TABLES_OPTION_NAME, option)

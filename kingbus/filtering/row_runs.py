@@ -7,39 +7,43 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import QUERY_SCHEMA_LENGTH
-from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES
-from kingbus.binlog.receive_buffer import PACKET_HEADER
-from kingbus.binlog.table_map import BODY_AT
+from kingbus.binlog.events import QUERY_SCHEMA_LENGTH_OFFSET
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.crc import crc32
 from kingbus.filtering import kinds
-from kingbus.filtering.event_filter import COMMIT, SUPPRESS_USE, is_wanted
-from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
+from kingbus.filtering.event_filter import (
+    COMMIT_QUERY_BODY,
+    SUPPRESS_USE_FLAG_BYTES,
+    is_table_allowed,
+)
+from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
 from kingbus.filtering.outbox import Packets, UnfilterableError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.statements.query_events import Frame, Query, frame_of
+from kingbus.statements.query_events import Query, TransactionBoundary, classify_boundary_statement
 
-EVENT_AT: Final = PACKET_HEADER + 1
-_KINDS: Final = np.frombuffer(kinds.OF_TYPE, np.uint8)
-_TAIL_AT: Final = EVENT_AT + QUERY_SCHEMA_LENGTH
+PACKET_EVENT_OFFSET: Final = PACKET_HEADER_BYTES + 1
+_KIND_BY_EVENT_TYPE: Final = np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8)
+_QUERY_TAIL_OFFSET: Final = PACKET_EVENT_OFFSET + QUERY_SCHEMA_LENGTH_OFFSET
 """The offset in a packet at which a QUERY event's "tail" begins. The tails of BEGIN events are
 equal for sessions with the same settings.
 """
-_FRAME_BYTES_MAX: Final = 512
-_SLICE_BYTES: Final = 256
+_BOUNDARY_QUERY_BYTES_MAX: Final = 512
+_SLICE_COPY_COST_BYTES: Final = 256
 """Copying one slice costs as much as masking this many bytes, which decides how kept events are
 gathered.
 """
 
-Bytes = NDArray[np.uint8]
-Flags = NDArray[np.bool_]
+ByteArray = NDArray[np.uint8]
+BoolArray = NDArray[np.bool_]
 
 
-class RowRuns:
+class BulkRowFilter:
     """Filters runs of ordinary row transactions in bulk.
 
     Each packet must hold one whole event. `offsets` has the start of each packet and the end of the
@@ -47,17 +51,19 @@ class RowRuns:
     """
 
     def __init__(
-        self, data: memoryview, offsets: Indexes, patterns: TablePatterns, crc_bytes: int
+        self, data: memoryview, offsets: IndexArray, patterns: TablePatterns, crc_bytes: int
     ) -> None:
         self._data = np.frombuffer(data, np.uint8)
         self._offsets = offsets
         self._patterns = patterns
         self._crc_bytes = crc_bytes
         self._sizes = np.diff(offsets)
-        types = self._data[offsets[:-1] + (EVENT_AT + EVENT_TYPE_AT)]
-        self._kinds = kind = _KINDS.take(types)
+        types = self._data[offsets[:-1] + (PACKET_EVENT_OFFSET + EVENT_TYPE_OFFSET)]
+        self._kinds = kind = _KIND_BY_EVENT_TYPE.take(types)
         is_odd = (kind == kinds.UNKNOWN) | (kind > kinds.DROPPED) | (kind == kinds.QUERY)
-        is_odd |= (self._sizes <= EVENT_AT + BODY_AT + crc_bytes) & (kind != kinds.END)
+        is_odd |= (self._sizes <= PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET + crc_bytes) & (
+            kind != kinds.END
+        )
         is_odd |= types == int(EventType.XA_PREPARE)
         self.is_empty = False
         """Whether nothing was kept after the current BEGIN, as in `EventFilter`. Set it before
@@ -66,30 +72,37 @@ class RowRuns:
         self.ends_transaction = kind == kinds.END
         self._tails: list[bytes] = []
         self._tail_of = np.full(len(kind), -1)
-        is_short = (self._sizes < _FRAME_BYTES_MAX) & (self._sizes > _TAIL_AT + crc_bytes)
+        is_short = (self._sizes < _BOUNDARY_QUERY_BYTES_MAX) & (
+            self._sizes > _QUERY_TAIL_OFFSET + crc_bytes
+        )
         queries = np.flatnonzero((types == int(EventType.QUERY)) & is_short)
-        frames = self._read_frames(queries)
-        is_odd[queries] = frames == int(Frame.NONE)
-        self.ends_transaction[queries] = frames == int(Frame.ENDS)
+        frames = self._classify_boundary_queries(queries)
+        is_odd[queries] = frames == int(TransactionBoundary.NONE)
+        self.ends_transaction[queries] = frames == int(TransactionBoundary.ENDS)
         rows = np.flatnonzero((kind == kinds.ROWS) & ~is_odd)
         self._is_last = np.zeros(len(kind), np.bool_)
-        self._is_last[rows] = self._data[offsets[rows] + (EVENT_AT + ROWS_FLAGS_AT)] & STATEMENT_END
+        self._is_last[rows] = (
+            self._data[offsets[rows] + (PACKET_EVENT_OFFSET + ROW_EVENT_FLAGS_OFFSET)]
+            & STATEMENT_END_FLAG
+        )
         self._odd = np.append(np.flatnonzero(is_odd), len(kind))
 
-    def _read_frames(self, queries: Indexes) -> Indexes:
+    def _classify_boundary_queries(self, queries: IndexArray) -> IndexArray:
         """Classify QUERY events by whether they begin or end a transaction, and remember the
         replacement bytes for those that must be rewritten.
         """
-        sizes = self._sizes[queries] - (_TAIL_AT + self._crc_bytes)
-        tails, which = _distinct_strings(self._data, self._offsets[queries] + _TAIL_AT, sizes)
-        read = [_frame(tail) for tail in tails]
+        sizes = self._sizes[queries] - (_QUERY_TAIL_OFFSET + self._crc_bytes)
+        tails, which = _distinct_strings(
+            self._data, self._offsets[queries] + _QUERY_TAIL_OFFSET, sizes
+        )
+        read = [_classify_query_tail(tail) for tail in tails]
         self._tails = [tail for _, tail in read]
         changes = np.array([new != old for new, old in zip(self._tails, tails, strict=True)], bool)
-        self._tails.append(COMMIT[QUERY_SCHEMA_LENGTH - HEADER_BYTES :])
+        self._tails.append(COMMIT_QUERY_BODY[QUERY_SCHEMA_LENGTH_OFFSET - HEADER_BYTES :])
         self._tail_of[queries] = np.where(changes[which], which, -1)
         return np.array([frame for frame, _ in read], np.int64)[which]
 
-    def run_from(self, first: int) -> tuple[int, int]:
+    def find_bulk_range(self, first: int) -> tuple[int, int]:
         """Return the end of the range of events from `first` on that can be filtered in bulk, and
         the index of the next event that cannot.
 
@@ -112,17 +125,17 @@ class RowRuns:
         offsets, sizes = self._offsets[first:last], self._sizes[first:last]
         keep = kind <= kinds.QUERY
         maps, rows = np.flatnonzero(kind == kinds.MAP), np.flatnonzero(kind == kinds.ROWS)
-        statement: Indexes = np.cumsum(is_last | keep) - is_last
+        statement: IndexArray = np.cumsum(is_last | keep) - is_last
         new_last = rows
         if len(rows):
-            found = self._wanted(offsets, sizes, maps, rows, statement)
-            if found is None or not is_last[rows[_last_of_each(statement[rows])]].all():
+            found = self._find_allowed_tables(offsets, sizes, maps, rows, statement)
+            if found is None or not is_last[rows[_is_last_of_group(statement[rows])]].all():
                 return None
             rows = rows[found[1]]
             has_rows = np.zeros(statement[-1] + 1, np.bool_)
             has_rows[statement[rows]] = keep[rows] = True
             keep[maps] = found[0] & has_rows[statement[maps]]
-            new_last = rows[_last_of_each(statement[rows]) & ~is_last[rows]]
+            new_last = rows[_is_last_of_group(statement[rows]) & ~is_last[rows]]
         kept = np.flatnonzero(keep)
         if not len(kept):
             return Packets(memoryview(b""), kept, position)
@@ -140,46 +153,63 @@ class RowRuns:
         self.is_empty = bool(is_begin[-1])
         changed = np.flatnonzero(tails >= 0)
         tail_sizes = np.array([len(tail) for tail in self._tails], np.int64)
-        lengths[changed] = tail_sizes[tails[changed]] + (_TAIL_AT + self._crc_bytes)
+        lengths[changed] = tail_sizes[tails[changed]] + (_QUERY_TAIL_OFFSET + self._crc_bytes)
         starts = offsets[kept]
         starts[commits] += sizes[kept[commits]] - lengths[commits]
         out, places = _concatenate_parts(self._data, starts, lengths), np.cumsum(lengths) - lengths
         if len(commits):
             self._write_commits(out, places[commits], offsets[kept[commits]])
-        self._write_tails(out, places[changed], lengths[changed], tails[changed])
+        self._write_query_tails(out, places[changed], lengths[changed], tails[changed])
         flagged = kept.searchsorted(new_last)
-        out[places[flagged] + (EVENT_AT + ROWS_FLAGS_AT)] |= STATEMENT_END
+        out[places[flagged] + (PACKET_EVENT_OFFSET + ROW_EVENT_FLAGS_OFFSET)] |= STATEMENT_END_FLAG
         if self._crc_bytes:
             changed = np.concatenate((changed, flagged))
-            _write_checksums(out, places[changed] + EVENT_AT, lengths[changed] - EVENT_AT)
+            _write_checksums(
+                out, places[changed] + PACKET_EVENT_OFFSET, lengths[changed] - PACKET_EVENT_OFFSET
+            )
         count = int(kept[-1]) + 1
-        end = position + int(self._offsets[first + count] - offsets[0]) - count * EVENT_AT
+        end = (
+            position + int(self._offsets[first + count] - offsets[0]) - count * PACKET_EVENT_OFFSET
+        )
         return Packets(out.data, places, end)
 
-    def _wanted(
-        self, offsets: Indexes, sizes: Indexes, maps: Indexes, rows: Indexes, statement: Indexes
-    ) -> tuple[Flags, Flags] | None:
+    def _find_allowed_tables(
+        self,
+        offsets: IndexArray,
+        sizes: IndexArray,
+        maps: IndexArray,
+        rows: IndexArray,
+        statement: IndexArray,
+    ) -> tuple[BoolArray, BoolArray] | None:
         """Return for each table map and each row event whether the user may see its table.
 
         Return None if the events are unusual, and must be filtered one by one.
         """
         if not len(maps) or statement[-1] >> 16:
             return None
-        data, names_at = self._data, offsets[maps] + (EVENT_AT + BODY_AT)
+        data, names_at = self._data, offsets[maps] + (PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET)
         lengths = data[names_at].astype(np.int64) + 3
         lengths += data.take(names_at + lengths - 1, mode="clip")
-        if (lengths > sizes[maps] - (EVENT_AT + BODY_AT + self._crc_bytes)).any():
+        if (
+            lengths > sizes[maps] - (PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET + self._crc_bytes)
+        ).any():
             return None
         names, which = _distinct_strings(data, names_at, lengths)
         try:
-            wanted = np.array([is_wanted(self._patterns, bytes(BODY_AT) + each) for each in names])
+            wanted = np.array(
+                [
+                    is_table_allowed(self._patterns, bytes(ROW_EVENT_BODY_OFFSET) + each)
+                    for each in names
+                ]
+            )
         except UnfilterableError:
             return None
         # Combine the 48-bit table id with the statement's number, because an id is valid for only
         # one statement.
-        words = _unaligned(data, "<u8")
+        words = _unaligned_view(data, "<u8")
         map_keys, row_keys = (
-            words[offsets[each] + (EVENT_AT + ROWS_FLAGS_AT - 8)] >> np.uint64(16)
+            words[offsets[each] + (PACKET_EVENT_OFFSET + ROW_EVENT_FLAGS_OFFSET - 8)]
+            >> np.uint64(16)
             | statement[each].astype(np.uint64) << np.uint64(48)
             for each in (maps, rows)
         )
@@ -192,63 +222,77 @@ class RowRuns:
             return None
         return wanted[which], wanted[which[own]]
 
-    def _write_commits(self, out: Bytes, places: Indexes, xids: Indexes) -> None:
+    def _write_commits(self, out: ByteArray, places: IndexArray, xids: IndexArray) -> None:
         """Write the start of each COMMIT event, with the header of the XID event that it
         replaces.
         """
-        size = EVENT_AT + HEADER_BYTES - len(SUPPRESS_USE)
-        _unaligned(out, f"V{size}")[places] = _unaligned(self._data, f"V{size}")[xids]
-        _unaligned(out, f"S{_TAIL_AT - size}")[places + size] = SUPPRESS_USE
-        out[places + (EVENT_AT + EVENT_TYPE_AT)] = EventType.QUERY
+        size = PACKET_EVENT_OFFSET + HEADER_BYTES - len(SUPPRESS_USE_FLAG_BYTES)
+        _unaligned_view(out, f"V{size}")[places] = _unaligned_view(self._data, f"V{size}")[xids]
+        _unaligned_view(out, f"S{_QUERY_TAIL_OFFSET - size}")[places + size] = (
+            SUPPRESS_USE_FLAG_BYTES
+        )
+        out[places + (PACKET_EVENT_OFFSET + EVENT_TYPE_OFFSET)] = EventType.QUERY
 
-    def _write_tails(self, out: Bytes, places: Indexes, lengths: Indexes, tails: Indexes) -> None:
-        words = _unaligned(out, "<u4")
-        words[places] = lengths - PACKET_HEADER
-        words[places + (EVENT_AT + EVENT_SIZE_AT)] = lengths - EVENT_AT
-        for size, group in _groups(lengths - (_TAIL_AT + self._crc_bytes)):
+    def _write_query_tails(
+        self, out: ByteArray, places: IndexArray, lengths: IndexArray, tails: IndexArray
+    ) -> None:
+        words = _unaligned_view(out, "<u4")
+        words[places] = lengths - PACKET_HEADER_BYTES
+        words[places + (PACKET_EVENT_OFFSET + EVENT_SIZE_OFFSET)] = lengths - PACKET_EVENT_OFFSET
+        for size, group in _group_indexes_by_value(
+            lengths - (_QUERY_TAIL_OFFSET + self._crc_bytes)
+        ):
             table = np.array(self._tails, f"S{size}")
-            _unaligned(out, f"S{size}")[places[group] + _TAIL_AT] = table[tails[group]]
+            _unaligned_view(out, f"S{size}")[places[group] + _QUERY_TAIL_OFFSET] = table[
+                tails[group]
+            ]
 
 
 @lru_cache(maxsize=1024)
-def _frame(tail: bytes) -> tuple[int, bytes]:
-    """Return whether a QUERY event begins or ends a transaction (its `Frame`), and the bytes to
-    send instead of `tail`. `tail` is the event from its schema length field on.
+def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
+    """Return whether a QUERY event begins or ends a transaction (its `TransactionBoundary`), and
+    the bytes to send instead of `tail`. `tail` is the event from its schema length field on.
     """
     try:
-        query = Query.decode(bytes(QUERY_SCHEMA_LENGTH) + tail)
+        query = Query.decode(bytes(QUERY_SCHEMA_LENGTH_OFFSET) + tail)
     except MalformedEventError:
-        return Frame.NONE, tail
-    frame = Frame.NONE if query.text().startswith(b"XA") else frame_of(query.text())
-    return frame, query.as_frame(pads=False)[QUERY_SCHEMA_LENGTH:] if frame else tail
+        return TransactionBoundary.NONE, tail
+    frame = (
+        TransactionBoundary.NONE
+        if query.text().startswith(b"XA")
+        else classify_boundary_statement(query.text())
+    )
+    return frame, query.as_frame(pads=False)[QUERY_SCHEMA_LENGTH_OFFSET:] if frame else tail
 
 
-def _unaligned(data: Bytes, dtype: str) -> NDArray[Any]:
+def _unaligned_view(data: ByteArray, dtype: str) -> NDArray[Any]:
     """Return a view of `data` with a value of this type starting at every byte offset."""
     return np.ndarray((len(data) - np.dtype(dtype).itemsize + 1,), dtype, data.data, strides=(1,))
 
 
-def _last_of_each(numbers: Indexes) -> Flags:
+def _is_last_of_group(numbers: IndexArray) -> BoolArray:
     is_last = np.ones(len(numbers), np.bool_)
     is_last[:-1] = numbers[1:] != numbers[:-1]
     return is_last
 
 
-def _groups(numbers: Indexes) -> Iterator[tuple[int, Indexes]]:
+def _group_indexes_by_value(numbers: IndexArray) -> Iterator[tuple[int, IndexArray]]:
     """Yield each distinct number with the indexes at which it occurs."""
     order = numbers.argsort(kind="stable")
     start = 0
-    for last in np.flatnonzero(_last_of_each(numbers[order])).tolist():
+    for last in np.flatnonzero(_is_last_of_group(numbers[order])).tolist():
         yield int(numbers[order[last]]), order[start : last + 1]
         start = last + 1
 
 
-def _distinct_strings(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes], Indexes]:
+def _distinct_strings(
+    data: ByteArray, places: IndexArray, sizes: IndexArray
+) -> tuple[list[bytes], IndexArray]:
     """Return the distinct byte strings at these offsets, and for each offset its string's index."""
     found: list[bytes] = []
     which = np.empty(len(places), np.int64)
-    for size, group in _groups(sizes):
-        strings = _unaligned(data, f"V{size}")[places[group]]
+    for size, group in _group_indexes_by_value(sizes):
+        strings = _unaligned_view(data, f"V{size}")[places[group]]
         joined = strings.tobytes()
         if joined[size:] == joined[:-size]:
             which[group] = len(found)
@@ -261,21 +305,21 @@ def _distinct_strings(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[lis
     return found, which
 
 
-def _concatenate_parts(data: Bytes, starts: Indexes, lengths: Indexes) -> Bytes:
+def _concatenate_parts(data: ByteArray, starts: IndexArray, lengths: IndexArray) -> ByteArray:
     """Concatenate the parts of `data` that have these starts and lengths."""
     ends = starts + lengths
     breaks = np.flatnonzero(starts[1:] != ends[:-1])
     starts, ends = starts[np.append(0, breaks + 1)], ends[np.append(breaks, -1)]
-    if len(starts) * _SLICE_BYTES < ends[-1] - starts[0]:
+    if len(starts) * _SLICE_COPY_COST_BYTES < ends[-1] - starts[0]:
         parts = map(data.data.__getitem__, map(slice, starts.tolist(), ends.tolist()))
         return np.frombuffer(bytearray().join(parts), np.uint8)
     counts = np.diff(np.column_stack((starts, ends)).ravel())
-    kept: Bytes = data[starts[0] : ends[-1]][np.repeat(np.arange(len(counts)) & 1 == 0, counts)]
+    kept: ByteArray = data[starts[0] : ends[-1]][np.repeat(np.arange(len(counts)) & 1 == 0, counts)]
     return kept
 
 
-def _write_checksums(out: Bytes, events: Indexes, sizes: Indexes) -> None:
-    words = _unaligned(out, "<u4")
-    for size, group in _groups(sizes - CRC_BYTES):
-        bodies = _unaligned(out, f"V{size}")[events[group]].tolist()
+def _write_checksums(out: ByteArray, events: IndexArray, sizes: IndexArray) -> None:
+    words = _unaligned_view(out, "<u4")
+    for size, group in _group_indexes_by_value(sizes - CRC_BYTES):
+        bodies = _unaligned_view(out, f"V{size}")[events[group]].tolist()
         words[events[group] + size] = np.fromiter(map(crc32, bodies), np.uint32, len(bodies))

@@ -12,11 +12,11 @@ from kingbus.filtering.outbox import UnfilterableError
 from kingbus.statements.reader import UTF8, Dialect, StatementReader
 from kingbus.statements.statement import parse
 
-NAMES_MAX: Final = 100_000
-_HASH_CHARACTERS: Final = 12
+SAVEPOINTS_MAX: Final = 100_000
+_HASHED_NAME_CHARS_MIN: Final = 12
 
 
-class Savepoints:
+class SavepointRenamer:
     """Renames the savepoints of one transaction. Long names are hashed, and short ones numbered."""
 
     def __init__(self) -> None:
@@ -30,10 +30,10 @@ class Savepoints:
         if (key := statement.savepoint) is None:
             return None
         verb = b"SAVEPOINT" if statement.verb == "SAVEPOINT" else b"ROLLBACK TO"
-        if len(key) >= _HASH_CHARACTERS:
+        if len(key) >= _HASHED_NAME_CHARS_MIN:
             alias = hashlib.sha256(key.encode()).hexdigest()[: min(len(key), 32)]
         else:
             alias = np.base_repr(self._numbers.setdefault(key, len(self._numbers)), 36)
-            if len(self._numbers) > NAMES_MAX:
-                raise UnfilterableError(f"it has more than {NAMES_MAX} savepoints")
+            if len(self._numbers) > SAVEPOINTS_MAX:
+                raise UnfilterableError(f"it has more than {SAVEPOINTS_MAX} savepoints")
         return b"%b `%b`" % (verb, alias.encode())

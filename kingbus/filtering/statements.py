@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.filtering.refusals import OPTION
-from kingbus.inputs.table_patterns import TablePatterns, is_working_copy
-from kingbus.statements.bookkeeping import Bookkeeping, bookkeeping_of
-from kingbus.statements.parser import PROGRAMS, SERVER_OBJECTS, Effect
+from kingbus.filtering.refusals import TABLES_OPTION_NAME
+from kingbus.inputs.table_patterns import TablePatterns, is_schema_change_copy
+from kingbus.statements.bookkeeping import Bookkeeping, classify_internal_statement
+from kingbus.statements.parser import SERVER_OBJECTS, STORED_PROGRAM_KINDS, Effect
 from kingbus.statements.query_events import Query
-from kingbus.statements.reach import reach_in
+from kingbus.statements.reach import read_referenced_objects
 from kingbus.statements.reader import (
     Name,
     RefusedStatementError,
@@ -30,9 +30,9 @@ from kingbus.statements.table_definitions import (
     ForeignKey,
     only_recreates_keys,
     read_definition,
-    text_without,
+    remove_foreign_keys_from_text,
 )
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 class Action(Enum):
@@ -47,7 +47,7 @@ class Action(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Ruling:
+class FilterDecision:
     """The filter's decision about one statement, with the details that the action needs."""
 
     action: Action
@@ -75,18 +75,18 @@ class Ruling:
     """Whether the statement is left out only because the log has shown no trigger on its table."""
 
 
-class _LastingError(RefusedStatementError):
+class _UnskippableError(RefusedStatementError):
     """A refusal that only a change of the table patterns can resolve."""
 
 
-_KEEP: Final = Ruling(Action.KEEP)
-_DROP: Final = Ruling(Action.DROP)
+_KEEP_DECISION: Final = FilterDecision(Action.KEEP)
+_DROP_DECISION: Final = FilterDecision(Action.DROP)
 
-_WITHOUT_ROWS: Final = PROGRAMS | SERVER_OBJECTS
+_DDL_OBJECTS_NOT_SENT: Final = STORED_PROGRAM_KINDS | SERVER_OBJECTS
 """The object types whose DDL is left out. Views and stored programs can quote any table, and their
 changes are logged as rows.
 """
-_AS_STATEMENT: Final = (
+_STATEMENT_FORMAT_REASON: Final = (
     "it has a change that is logged as a statement, which can reach any table through triggers, "
     "views and functions; binlog_format=ROW prevents that, except for MariaDB tables that are "
     "system-versioned by transaction id"
@@ -100,7 +100,7 @@ class StatementFilter:
         self._patterns = patterns
         self.side_effects = SideEffects()
 
-    def judge(self, query: Query, text: bytes, server_version: str) -> Ruling:
+    def judge(self, query: Query, text: bytes, server_version: str) -> FilterDecision:
         """Decide what to send of a query event, whose statement is `text`."""
         return judge(
             text,
@@ -124,7 +124,7 @@ def judge(
     was_not_run: bool = False,
     opened: Sequence[str] = (),
     side_effects: SideEffects | None = None,
-) -> Ruling:
+) -> FilterDecision:
     """Decide what to send of a statement.
 
     `database`, `sql_mode`, `charset` (the client's; 0 if unknown), `was_not_run` and the `opened`
@@ -133,50 +133,55 @@ def judge(
     side_effects = side_effects or SideEffects()
     try:
         judges = [
-            _Judge(StatementReader(text, database, dialect), patterns, side_effects)
+            _StatementJudge(StatementReader(text, database, dialect), patterns, side_effects)
             for dialect in logged_dialects(text, sql_mode, charset)
         ]
         side_effects.take(judges[0].statement)
         verdict, *others = (each.verdict(was_not_run, opened) for each in judges)
     except RefusedStatementError as error:
-        return _refusal(error)
+        return _refuse_decision(error)
     if any(other != verdict for other in others):
-        return Ruling(Action.REFUSE, reason=str(unreadable()))
+        return FilterDecision(Action.REFUSE, reason=str(unreadable()))
     if (
         verdict.action in {Action.KEEP, Action.REPLACE}
         and database
-        and not patterns.has_any_of(database)
+        and not patterns.may_match_in_database(database)
     ):
         return replace(verdict, database="")
     return verdict
 
 
-def _refusal(error: RefusedStatementError, parents: Sequence[Name] = ()) -> Ruling:
-    is_lasting = isinstance(error, _LastingError)
-    return Ruling(Action.REFUSE, reason=str(error), is_lasting=is_lasting, parents=parents)
+def _refuse_decision(error: RefusedStatementError, parents: Sequence[Name] = ()) -> FilterDecision:
+    is_lasting = isinstance(error, _UnskippableError)
+    return FilterDecision(Action.REFUSE, reason=str(error), is_lasting=is_lasting, parents=parents)
 
 
-def _replacement(*pieces: bytes) -> Ruling:
-    return Ruling(Action.REPLACE, text=b" ".join(piece for piece in pieces if piece))
+def _replace_decision(*pieces: bytes) -> FilterDecision:
+    return FilterDecision(Action.REPLACE, text=b" ".join(piece for piece in pieces if piece))
 
 
-def _alias(name: str) -> bytes:
+def _anonymize_name(name: str) -> bytes:
     """Return a substitute for a name that the user must not see. It is the same on every node."""
     return b"`_kingbus_%s`" % hashlib.sha256(ascii(name).encode()).hexdigest()[:16].encode()
 
 
 def _crosses_filter_error(own: Name, what: str) -> RefusedStatementError:
-    name = plain(f"{own.db}.{own.table}")
-    return RefusedStatementError(f"it has a statement by which {name} {what} outside {OPTION}")
+    name = escape_and_truncate(f"{own.db}.{own.table}")
+    return RefusedStatementError(
+        f"it has a statement by which {name} {what} outside {TABLES_OPTION_NAME}"
+    )
 
 
 def _depends_on_other_error(own: Name, what: str, patterns: TablePatterns) -> RefusedStatementError:
     unexcluded = ", with no ! that matches it," if patterns.exclusions else ""
-    advice = f"do not skip it, but add that table to {OPTION}{unexcluded} and copy the tables again"
-    return _LastingError(f"{_crosses_filter_error(own, what)}; {advice}")
+    advice = (
+        "do not skip it, but add that table to "
+        f"{TABLES_OPTION_NAME}{unexcluded} and copy the tables again"
+    )
+    return _UnskippableError(f"{_crosses_filter_error(own, what)}; {advice}")
 
 
-class _Judge:
+class _StatementJudge:
     """Judges one statement as parsed in one SQL dialect. `reader` serves to rewrite the
     statement.
     """
@@ -189,21 +194,21 @@ class _Judge:
         self._patterns = patterns
         self.statement = parse(reader)
 
-    def verdict(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
+    def verdict(self, was_not_run: bool, opened: Sequence[str]) -> FilterDecision:
         statement = self.statement
         verb, what = statement.verb, statement.object
         if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
             return self._judge_data_change(was_not_run, opened)
-        if what in _WITHOUT_ROWS and (verb, what) != ("DROP", "VIEW"):
+        if what in _DDL_OBJECTS_NOT_SENT and (verb, what) != ("DROP", "VIEW"):
             # Drop DDL for views, stored programs and server objects, however the statement
             # continues.
-            return _DROP
+            return _DROP_DECISION
         if statement.is_unreadable or (statement.effect is Effect.NONE and verb):
             raise unreadable()
         # Drop statements without an object: those about accounts and caches, and comments that
         # MariaDB logs in place of an event.
         if not what:
-            return _DROP
+            return _DROP_DECISION
         if what == "DATABASE":
             return self._database()
         if verb == "RENAME":
@@ -211,175 +216,182 @@ class _Judge:
                 self._reader.text(0, statement.names[0].start), statement.renames
             )
         return (
-            self._table()
+            self._judge_create_or_alter()
             if verb in {"CREATE", "ALTER"} and what != "INDEX"
             else self._judge_table_list()
         )
 
-    def _is_own(self, name: Name) -> bool:
+    def _is_allowed_table(self, name: Name) -> bool:
         if not name.db:
             raise unreadable()
         if message := self._patterns.case_error(name.db, name.table):
-            raise _LastingError(message)
+            raise _UnskippableError(message)
         return self._patterns.matches(name.db, name.table)
 
-    def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
+    def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> FilterDecision:
         """Judge a data change in statement format. It is dropped only if it cannot have touched the
         user's tables, and is otherwise refused.
         """
         statement = self.statement
-        kind = bookkeeping_of(self._reader, statement, was_not_run=was_not_run)
+        kind = classify_internal_statement(self._reader, statement, was_not_run=was_not_run)
         if kind is Bookkeeping.EMPTYING:
-            return _KEEP if self._is_own(statement.names[0]) else _DROP
-        if statement.has_unknown_tables or any(map(self._is_own, statement.names)):
-            raise RefusedStatementError(_AS_STATEMENT)
-        shared = {db.casefold() for db in opened if self._has_tables_in(db)}
+            return _KEEP_DECISION if self._is_allowed_table(statement.names[0]) else _DROP_DECISION
+        if statement.has_unknown_tables or any(map(self._is_allowed_table, statement.names)):
+            raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
+        shared = {db.casefold() for db in opened if self._has_allowed_tables_in(db)}
         if kind is Bookkeeping.RDS or (opened and not shared):
-            return _DROP
+            return _DROP_DECISION
         known, table = self._side_effects, statement.names[0]
         if kind is Bookkeeping.CHECKSUM and not known.writing_has_side_effects(
             table.db, table.table
         ):
             # pt-table-checksum creates its table without triggers. If the statement opens a
             # database without naming it, somebody has added a trigger.
-            reach = reach_in(self._reader)
+            reach = read_referenced_objects(self._reader)
             named = {each.schema.casefold() for each in (*statement.tables, *reach.sources)}
             reads_view = any(
                 known.reading_has_side_effects(each.schema, each.name) for each in reach.sources
             )
             if not (reach.functions or reads_view) and shared <= named:
-                return replace(_DROP, assumes_no_trigger=True)
-        raise RefusedStatementError(_AS_STATEMENT)
+                return replace(_DROP_DECISION, assumes_no_trigger=True)
+        raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
 
-    def _has_tables_in(self, db: str) -> bool:
-        return self._patterns.has_any_of(db) or self._is_own(Name(db, ""))
+    def _has_allowed_tables_in(self, db: str) -> bool:
+        return self._patterns.may_match_in_database(db) or self._is_allowed_table(Name(db, ""))
 
-    def _database(self) -> Ruling:
+    def _database(self) -> FilterDecision:
         assert self.statement.subject is not None
         db = self.statement.subject.db
         reader, statement, end = self._reader, self.statement, self._reader.index
         reader.finish()
-        if not self._has_tables_in(db):
-            return _DROP
+        if not self._has_allowed_tables_in(db):
+            return _DROP_DECISION
         must_exist = statement.verb == "DROP" and "EXISTS" not in statement.options
         if must_exist and not self._patterns.names_database(db):
             # Add IF EXISTS, because a replica that was copied for `*.orders` may lack the databases
             # that had no such table.
-            return _replacement(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
-        return _KEEP
+            return _replace_decision(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
+        return _KEEP_DECISION
 
-    def _judge_table_list(self) -> Ruling:
+    def _judge_table_list(self) -> FilterDecision:
         """Judge a statement that does the same to each table of a list."""
         reader, statement = self._reader, self.statement
         is_view, names = statement.object == "VIEW", list(statement.names)
         is_drop = statement.verb == "DROP" and statement.object != "INDEX"
         must_exist = is_drop and "EXISTS" not in statement.options
         reader.finish()
-        own = [name for name in names if self._is_own(name)]
+        own = [name for name in names if self._is_allowed_table(name)]
         if not own:
-            return _DROP
+            return _DROP_DECISION
         # The DROP may fail on the replica, which has views and leftovers of online schema changes
         # only if its initial copy had them.
         may_fail = must_exist and (
-            is_view or not all(self._patterns.pattern_of(name.db, name.table) for name in own)
+            is_view
+            or not all(self._patterns.most_specific_pattern(name.db, name.table) for name in own)
         )
         if own == names and not may_fail:
-            return _KEEP
-        return _replacement(
+            return _KEEP_DECISION
+        return _replace_decision(
             reader.text(0, names[0].start),
             b"IF EXISTS" if may_fail else b"",
             b",".join(name.written for name in own),
             reader.text(names[-1].end, reader.index),
         )
 
-    def _judge_rename(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> Ruling:
+    def _judge_rename(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> FilterDecision:
         """Judge a rename by following the user's tables through its steps, as a swap may use any
         name.
         """
-        if all(self._is_own(name) for pair in pairs for name in pair):
-            return _KEEP
+        if all(self._is_allowed_table(name) for pair in pairs for name in pair):
+            return _KEEP_DECISION
         away: dict[tuple[str, str], Name] = {}
         steps: list[tuple[Name, Name]] = []
-        touching = [name for pair in pairs if any(map(self._is_own, pair)) for name in pair]
-        others = [name for name in touching if not self._is_own(name)]
+        touching = [
+            name for pair in pairs if any(map(self._is_allowed_table, pair)) for name in pair
+        ]
+        others = [name for name in touching if not self._is_allowed_table(name)]
         for old, new in pairs:
-            here = old if self._is_own(old) else away.pop((old.db, old.table), None)
-            if self._is_own(new):
+            here = old if self._is_allowed_table(old) else away.pop((old.db, old.table), None)
+            if self._is_allowed_table(new):
                 if here is None:
-                    refusal = _refusal(_crosses_filter_error(new, "takes over the rows of a table"))
+                    refusal = _refuse_decision(
+                        _crosses_filter_error(new, "takes over the rows of a table")
+                    )
                     return replace(refusal, other_names=others)
                 steps.append((here, new))
             elif here is old:
-                alias = _alias(f"{new.db}.{new.table}")
+                alias = _anonymize_name(f"{new.db}.{new.table}")
                 away[new.db, new.table] = old._replace(parts=(*old.parts[:-1], alias))
                 steps.append((old, away[new.db, new.table]))
             elif here is not None:
                 away[new.db, new.table] = here
         if not steps:
-            return _DROP
+            return _DROP_DECISION
         # All the user's tables are renamed to names outside the filter, so send a DROP TABLE for
         # them.
         if len(steps) == len(away):
             is_conditional = self.statement.verb == "RENAME" and "EXISTS" in self.statement.options
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
-            gone = _replacement(drop, b",".join(old.written for old, _ in steps))
+            gone = _replace_decision(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
         # Refuse the rename, because foreign keys follow the renamed table, and the user would not
         # see their cascades.
         if away:
-            refusal = _refusal(
+            refusal = _refuse_decision(
                 _depends_on_other_error(
                     next(iter(away.values())), "becomes a table", self._patterns
                 )
             )
             return replace(refusal, other_names=others)
-        return _replacement(head, b", ".join(a.written + b" TO " + b.written for a, b in steps))
+        return _replace_decision(
+            head, b", ".join(a.written + b" TO " + b.written for a, b in steps)
+        )
 
-    def _table(self) -> Ruling:
+    def _judge_create_or_alter(self) -> FilterDecision:
         reader, statement = self._reader, self.statement
         table, *others = statement.names
         new_names = [new for _, new in statement.renames]
-        is_own = self._is_own(table)
+        is_own = self._is_allowed_table(table)
         found = read_definition(reader, table, is_new=statement.verb == "CREATE")
         if found.has_query:
-            raise RefusedStatementError(_AS_STATEMENT)
+            raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
         for other in (*found.merged, *others):
-            if other not in new_names and self._is_own(other) != is_own:
+            if other not in new_names and self._is_allowed_table(other) != is_own:
                 raise _depends_on_other_error(
                     table if is_own else other, "trades rows with a table", self._patterns
                 )
-        if any(self._is_own(name) != is_own for name in new_names):
+        if any(self._is_allowed_table(name) != is_own for name in new_names):
             if len(new_names) > 1:
                 raise unreadable()
             return self._judge_rename(b"RENAME TABLE", statement.renames)
         if not is_own:
-            return _DROP
-        if not all(map(self._is_own, found.needs)):
+            return _DROP_DECISION
+        if not all(map(self._is_allowed_table, found.needs)):
             raise _crosses_filter_error(table, "is defined in terms of a table")
         return self._keys(table, found.foreign_keys, found.start)
 
-    def _keys(self, table: Name, keys: list[ForeignKey], body: int) -> Ruling:
+    def _keys(self, table: Name, keys: list[ForeignKey], body: int) -> FilterDecision:
         """Cut the foreign keys to other tables out of a statement that has been read to its end."""
-        outward = [key for key in keys if not self._is_own(key.parent)]
+        outward = [key for key in keys if not self._is_allowed_table(key.parent)]
         parents = [key.parent for key in outward]
         # Refuse a cascading foreign key, because cascaded changes are not in the binlog.
         if any(key.changes_rows for key in outward):
             error = _depends_on_other_error(
                 table, "gets a cascading foreign key to a table", self._patterns
             )
-            return _refusal(error, parents)
+            return _refuse_decision(error, parents)
         if not outward:
-            return _KEEP
+            return _KEEP_DECISION
         # Treat the working copy of an online schema change specially, because it only carries over
         # keys that the replica already lacks.
-        is_copy = is_working_copy(table.table)
+        is_copy = is_schema_change_copy(table.table)
         if not is_copy and only_recreates_keys(self._reader, outward, body):
-            return replace(_DROP, loses_keys=True)
+            return replace(_DROP_DECISION, loses_keys=True)
         is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in keys)
         if not is_copied and any(key.is_numbered for key in outward):
             # The replica would number later keys differently, so a DROP could hit the wrong one.
-            return _refusal(
+            return _refuse_decision(
                 _crosses_filter_error(table, "gets an unnamed foreign key to a table"), parents
             )
-        text = text_without(self._reader, outward, body)
-        return replace(_replacement(text) if text else _DROP, loses_keys=True)
+        text = remove_foreign_keys_from_text(self._reader, outward, body)
+        return replace(_replace_decision(text) if text else _DROP_DECISION, loses_keys=True)

@@ -11,29 +11,35 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
 from kingbus.binlog.payload import PayloadReader
-from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import EventFilter, NeedsEarlierLogError
-from kingbus.filtering.outbox import CHUNK_BYTES, Outbox, Overrun, Packets, UnfilterableError
-from kingbus.filtering.row_runs import EVENT_AT, RowRuns
+from kingbus.filtering.outbox import (
+    OUTPUT_CHUNK_BYTES,
+    Outbox,
+    Packets,
+    PositionOverrun,
+    UnfilterableError,
+)
+from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
 from kingbus.filtering.statements import StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Query, completed_xid
 
-RUN_EVENTS_MIN: Final = 40
+BULK_FILTER_EVENTS_MIN: Final = 40
 """The shortest run that is filtered in bulk. Fewer events are filtered faster one by one."""
-STEP_EVENTS: Final = 256
+EVENTS_PER_STEP: Final = 256
 """Events that are filtered one by one between two pauses: a millisecond or two."""
-_EVENT_BYTES: Final = 4 << 10
+_DECOMPRESSED_BYTES_PER_EVENT: Final = 4 << 10
 """Decompressing this many bytes counts as one event towards STEP_EVENTS."""
-_STATEMENT_BYTES: Final = 16
+_STATEMENT_BYTES_PER_EVENT: Final = 16
 """Parsing this many bytes of a statement counts as one event towards STEP_EVENTS."""
-_PAUSES_MAX: Final = 16
+_HOLD_BACK_PAUSES_MAX: Final = 16
 """For how many pauses the start of a transaction is held back, in case the rest is refused."""
 _LONG_STATEMENT_BYTES: Final = 8 << 10
 
@@ -46,7 +52,7 @@ class Pause(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class UnknownXid:
+class XidLookupRequest:
     """The filter's request to look up whether it sent the earlier XA PREPARE of `xid` as an empty
     transaction. The caller searches the log before `position`, and stores the answer in `emptied`.
     """
@@ -56,14 +62,14 @@ class UnknownXid:
 
 
 @dataclass(frozen=True, slots=True)
-class UnknownTriggers:
+class TriggerLookupRequest:
     """A request to set `statements.side_effects` from the views and triggers before `position`."""
 
     statements: StatementFilter
     position: int
 
 
-Step = Packets | Overrun | Pause | UnknownXid | UnknownTriggers
+FilterStep = Packets | PositionOverrun | Pause | XidLookupRequest | TriggerLookupRequest
 
 
 class FilteredStream:
@@ -71,7 +77,9 @@ class FilteredStream:
     start.
     """
 
-    def __init__(self, patterns: TablePatterns, *, run_events_min: int = RUN_EVENTS_MIN) -> None:
+    def __init__(
+        self, patterns: TablePatterns, *, run_events_min: int = BULK_FILTER_EVENTS_MIN
+    ) -> None:
         self.out = Outbox()
         self.position = 0
         """The end of the last event that was read, or is being read."""
@@ -92,12 +100,12 @@ class FilteredStream:
     @property
     def is_in_transaction(self) -> bool:
         """Whether the output so far is known to end inside a transaction."""
-        return self._events.is_begun and not (self.out.size or self._events.withholds)
+        return self._events.is_begun and not (self.out.size or self._events.is_holding_back_gtid)
 
     @property
     def is_before_transaction(self) -> bool:
         """Whether the output so far ends exactly before the current transaction."""
-        return self._events.withholds and not self.out.size
+        return self._events.is_holding_back_gtid and not self.out.size
 
     @property
     def emptied(self) -> dict[bytes, bool]:
@@ -121,7 +129,9 @@ class FilteredStream:
             # XIDs.
             self.emptied.clear()
 
-    def take(self, data: memoryview, offsets: Indexes, first: int, last: int) -> Iterator[Step]:
+    def take(
+        self, data: memoryview, offsets: IndexArray, first: int, last: int
+    ) -> Iterator[FilterStep]:
         """Filter packets `first` to `last` - 1, and yield the packets to send and other steps.
 
         Raises UnfilterableError after yielding the transactions before the refused one, and
@@ -129,14 +139,14 @@ class FilteredStream:
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])
-        full = first + np.flatnonzero(sizes == PACKET_HEADER + PACKET_LENGTH_MAX)
+        full = first + np.flatnonzero(sizes == PACKET_HEADER_BYTES + PACKET_LENGTH_MAX)
         try:
             for stop in (*full.tolist(), last):
                 if self._is_in_event and self.packet < stop:
-                    yield from self._take_packet(data, offsets)
-                yield from self._take_events(data, offsets, stop)
+                    yield from self._filter_packet(data, offsets)
+                yield from self._filter_whole_events(data, offsets, stop)
                 if stop < last:
-                    yield from self._take_packet(data, offsets)
+                    yield from self._filter_packet(data, offsets)
         except (UnfilterableError, MalformedEventError) as error:
             self.out.withdraw()
             yield from self.out.take()
@@ -145,16 +155,23 @@ class FilteredStream:
             raise UnfilterableError(f"an event cannot be read: {error}") from error
         yield from self.out.take()
 
-    def _take_events(self, data: memoryview, offsets: Indexes, stop: int) -> Iterator[Step]:
+    def _filter_whole_events(
+        self, data: memoryview, offsets: IndexArray, stop: int
+    ) -> Iterator[FilterStep]:
         """Filter the packets before `stop`, each of which is a whole event."""
         out, base, runs = self.out, self.packet, None
         if stop - base >= self._run_events_min and not out.stamps:
-            runs = RowRuns(data, offsets[base : stop + 1], self._patterns, out.crc_bytes)
+            runs = BulkRowFilter(data, offsets[base : stop + 1], self._patterns, out.crc_bytes)
         odd = -1
         while self.packet < stop:
             first = self.packet - base
-            if runs and first > odd and self._events.is_at_rest and self.position >= out.start:
-                last, odd = runs.run_from(first)
+            if (
+                runs
+                and first > odd
+                and self._events.is_between_statements
+                and self.position >= out.start
+            ):
+                last, odd = runs.find_bulk_range(first)
                 runs.is_empty = self._events.is_empty
                 if last - first >= self._run_events_min and (
                     packets := runs.filtered(
@@ -163,10 +180,10 @@ class FilteredStream:
                 ):
                     yield from out.take()
                     size = int(offsets[base + last] - offsets[self.packet])
-                    self.position += size - (last - first) * EVENT_AT
+                    self.position += size - (last - first) * PACKET_EVENT_OFFSET
                     self.packet = base + last
                     ends = runs.ends_transaction[first:last]
-                    self._events.note_run(
+                    self._events.sync_after_bulk_filter(
                         ends_any=bool(ends.any()), is_begun=not ends[-1], is_empty=runs.is_empty
                     )
                     if len(packets.offsets):
@@ -174,59 +191,68 @@ class FilteredStream:
                         yield packets
                     yield Pause.SHORT
                     continue
-            yield from self._take_packet(data, offsets)
+            yield from self._filter_packet(data, offsets)
 
-    def _take_packet(self, data: memoryview, offsets: Indexes) -> Iterator[Step]:
-        part = data[offsets.item(self.packet) + PACKET_HEADER : offsets.item(self.packet + 1)]
+    def _filter_packet(self, data: memoryview, offsets: IndexArray) -> Iterator[FilterStep]:
+        part = data[offsets.item(self.packet) + PACKET_HEADER_BYTES : offsets.item(self.packet + 1)]
         continues, self._is_in_event = self._is_in_event, len(part) == PACKET_LENGTH_MAX
         if not continues:
             part = part[1:]
-            size, kind = _size(part), kinds.OF_TYPE[part[EVENT_TYPE_AT]]
+            size, kind = (
+                _declared_event_size(part),
+                kinds.KIND_OF_EVENT_TYPE[part[EVENT_TYPE_OFFSET]],
+            )
             self._start, self.position = self.position, self.position + size
             if kind == kinds.FILE:
                 self.out.add_unchanged(part, self.position)
-                self.out.mark_whole()
+                self.out.mark_transaction_complete()
             elif kind == kinds.PAYLOAD:
-                self._events.enter_payload(self._start, self.position)
+                self._events.begin_compressed_payload(self._start, self.position)
                 self._payload = PayloadReader()
             else:
                 size -= self.out.crc_bytes
-                yield from self._take_event(part[:size], size)
+                yield from self._filter_event(part[:size], size)
         elif self._payload is None:
             self.out.more(part)
         if self._payload is not None:
-            yield from self._unpack(self._payload, part)
+            yield from self._filter_compressed_part(self._payload, part)
         self.packet += 1
 
-    def _take_event(self, event: BytesLike, size: int) -> Iterator[Step]:
-        type_ = event[EVENT_TYPE_AT]
-        if kinds.OF_TYPE[type_] == kinds.QUERY:
-            self._work += size // _STATEMENT_BYTES
+    def _filter_event(self, event: BytesLike, size: int) -> Iterator[FilterStep]:
+        type_ = event[EVENT_TYPE_OFFSET]
+        if kinds.KIND_OF_EVENT_TYPE[type_] == kinds.QUERY:
+            self._work += size // _STATEMENT_BYTES_PER_EVENT
             if size > _LONG_STATEMENT_BYTES or type_ == EventType.QUERY_COMPRESSED:
-                self._work = STEP_EVENTS
+                self._work = EVENTS_PER_STEP
                 yield Pause.LONG
             elif self.out.is_for_mysql and not self._events.is_begun:
                 xid = completed_xid(Query.decode(event).stored_text)
                 if xid and xid not in self.emptied:
                     yield from self.out.take()
-                    yield UnknownXid(xid, self._start)
+                    yield XidLookupRequest(xid, self._start)
         try:
             self._events.take(event, size, self.position)
         except NeedsEarlierLogError:
-            yield UnknownTriggers(self._events.statements, self._start)
+            yield TriggerLookupRequest(self._events.statements, self._start)
             self._events.take(event, size, self.position)
         self._work += 1
-        if self._work >= STEP_EVENTS:
+        if self._work >= EVENTS_PER_STEP:
             yield from self._pause()
 
-    def _pause(self) -> Iterator[Step]:
+    def _pause(self) -> Iterator[FilterStep]:
         self._work, self._pauses = 0, self._pauses + 1
-        if self.out.size > CHUNK_BYTES or self._pauses > _PAUSES_MAX or not self._events.is_begun:
+        if (
+            self.out.size > OUTPUT_CHUNK_BYTES
+            or self._pauses > _HOLD_BACK_PAUSES_MAX
+            or not self._events.is_begun
+        ):
             self._pauses = 0
             yield from self.out.take()
         yield Pause.SHORT
 
-    def _unpack(self, payload: PayloadReader, part: memoryview) -> Iterator[Step]:
+    def _filter_compressed_part(
+        self, payload: PayloadReader, part: memoryview
+    ) -> Iterator[FilterStep]:
         unpacked = self._unpacked
         for data in payload.unpack(bytes(part)):
             rest = min(self._unpacked_left, len(data))
@@ -235,15 +261,15 @@ class FilteredStream:
                 self.out.more(memoryview(data)[:rest])
             unpacked += memoryview(data)[rest:]
             while len(unpacked) >= HEADER_BYTES:
-                size = _size(unpacked)
+                size = _declared_event_size(unpacked)
                 if len(unpacked) < min(size, PACKET_LENGTH_MAX):
                     break
                 event = unpacked[:size]
                 del unpacked[:size]
                 self._unpacked_left = size - len(event)
-                yield from self._take_event(event, size)
-            self._work += 1 + len(data) // _EVENT_BYTES
-            if self._work >= STEP_EVENTS:
+                yield from self._filter_event(event, size)
+            self._work += 1 + len(data) // _DECOMPRESSED_BYTES_PER_EVENT
+            if self._work >= EVENTS_PER_STEP:
                 yield from self._pause()
         if not self._is_in_event:
             self._payload = None
@@ -251,8 +277,8 @@ class FilteredStream:
                 raise MalformedEventError("a compressed transaction is incomplete")
 
 
-def _size(event: BytesLike) -> int:
-    size = int.from_bytes(event[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
+def _declared_event_size(event: BytesLike) -> int:
+    size = int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
     if size < HEADER_BYTES:
         raise MalformedEventError(f"an event of {size} bytes is shorter than an event header")
     return size

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.site import PRIMARY, SEVERITIES, Site, worst
-from kingbus.health.summary import duration
+from kingbus.health.summary import format_duration_rounded_down
 from kingbus.health.verdict import OK, Verdict
 from kingbus.inputs.units import parse_time
 from kingbus.texts import counted
@@ -17,7 +17,7 @@ PROBLEM_ROWS_MAX: Final = 12
 """The most terminal rows for problems at the top. The other half of a 24-row screen shows the
 primary, commits, failover, guards and the first instances.
 """
-MORE_PROBLEMS: Final = "MORE PROBLEMS"
+MORE_PROBLEMS_HEADING: Final = "MORE PROBLEMS"
 
 _INSTANCE_COLUMNS: Final = {
     "address": "ADDRESS",
@@ -29,7 +29,7 @@ _INSTANCE_COLUMNS: Final = {
     "fitness": "FITNESS",
     "verified": "VERIFIED",
 }
-_NO_FAILOVER: Final = "would not work: "
+_FAILOVER_UNREADY_PREFIX: Final = "would not work: "
 
 
 def split_problems(
@@ -42,20 +42,26 @@ def split_problems(
     above.
     """
     merged = group_findings(findings)
-    if not sites or _rows(top_lines(verdict, merged, 0)) <= PROBLEM_ROWS_MAX:
+    if (
+        not sites
+        or _count_terminal_rows(format_verdict_and_problems(verdict, merged, 0)) <= PROBLEM_ROWS_MAX
+    ):
         return merged, []
     count = 1
-    while _rows(top_lines(verdict, merged[: count + 1], 1)) <= PROBLEM_ROWS_MAX:
+    while (
+        _count_terminal_rows(format_verdict_and_problems(verdict, merged[: count + 1], 1))
+        <= PROBLEM_ROWS_MAX
+    ):
         count += 1
     return merged[:count], merged[count:]
 
 
-def _rows(lines: Sequence[str]) -> int:
+def _count_terminal_rows(lines: Sequence[str]) -> int:
     """Count the rows that the lines take in a terminal, which wraps long ones."""
     return sum(1 + (len(line) - 1) // SCREEN_COLUMNS for line in lines)
 
 
-def top_lines(
+def format_verdict_and_problems(
     verdict: Verdict, findings: Sequence[Finding], left_out: int, *, is_site: bool = True
 ) -> list[str]:
     """Return the verdict and the findings, and say how many more are shown further down.
@@ -70,7 +76,7 @@ def top_lines(
     if findings and findings[0].text in verdict.reason:
         del lines[0]
     if left_out:
-        lines.append(f"! {left_out} more below, under {MORE_PROBLEMS}")
+        lines.append(f"! {left_out} more below, under {MORE_PROBLEMS_HEADING}")
     return [headline, *lines]
 
 
@@ -81,29 +87,29 @@ def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
         yield f"  to do: {each.action}"
 
 
-def worst_sites_first(sites: Sequence[Site]) -> list[Site]:
+def sort_channels_worst_first(sites: Sequence[Site]) -> list[Site]:
     """Sort the channel summaries by their worst severity, so that a channel with a problem appears
     on the first screen.
     """
 
-    def badness(site: Site) -> int:
+    def worst_severity_rank(site: Site) -> int:
         parts = (site["primary"], site["commits"], site["successor"], site["guards"])
         severities = [each["severity"] for each in parts]
         severities += [row["severity"] for row in site["instances"]]
         return SEVERITIES.index(worst(severities))
 
-    return sorted(sites, key=badness, reverse=True)
+    return sorted(sites, key=worst_severity_rank, reverse=True)
 
 
-def answer_lines(site: Site, above: Sequence[Finding]) -> list[str]:
+def format_channel_summary(site: Site, above: Sequence[Finding]) -> list[str]:
     """Return a channel's labelled summary lines: primary, commits, automatic failover and guards.
     The findings in `above` are not repeated.
     """
-    channel = _of_channel(site)
+    channel = _channel_name_suffix(site)
     answers = {
         f"Primary{channel}": site["primary"]["text"],
         "Commits": site["commits"]["text"],
-        f"Automatic failover{channel}": _successor_text(site, above),
+        f"Automatic failover{channel}": _describe_automatic_failover(site, above),
         "Guards": site["guards"]["text"],
     }
     if site["recent_failover"]:
@@ -112,17 +118,17 @@ def answer_lines(site: Site, above: Sequence[Finding]) -> list[str]:
     return [f"{label:>{width}}: {text}" for label, text in answers.items()]
 
 
-def _of_channel(site: Site) -> str:
+def _channel_name_suffix(site: Site) -> str:
     return f" of channel {site['channel']}" if site["channel"] else ""
 
 
-def _successor_text(site: Site, above: Sequence[Finding]) -> str:
+def _describe_automatic_failover(site: Site, above: Sequence[Finding]) -> str:
     """Return the text about automatic failover, with "see above" in place of a reason that a
     finding in `above` already gives.
     """
     text = site["successor"]["text"]
     primaries = {
-        f"source {row['address']}{_of_channel(site)}"
+        f"source {row['address']}{_channel_name_suffix(site)}"
         for row in site["instances"]
         if row["role"] == PRIMARY
     }
@@ -130,7 +136,11 @@ def _successor_text(site: Site, above: Sequence[Finding]) -> str:
         each.code in {"failover-unready", "cool-down"} and each.subject in primaries
         for each in above
     )
-    return f"{_NO_FAILOVER}see above" if is_explained and text.startswith(_NO_FAILOVER) else text
+    return (
+        f"{_FAILOVER_UNREADY_PREFIX}see above"
+        if is_explained and text.startswith(_FAILOVER_UNREADY_PREFIX)
+        else text
+    )
 
 
 def instance_columns(sites: Sequence[Site]) -> dict[str, str]:
@@ -147,19 +157,23 @@ def instance_rows(sites: Sequence[Site], now: float) -> list[dict[str, Any]]:
         {
             **row,
             "channel": site["channel"],
-            "lag": duration(row["lag"]),
-            "verified": _age(row["verified_at"], now),
+            "lag": format_duration_rounded_down(row["lag"]),
+            "verified": _format_time_ago(row["verified_at"], now),
         }
         for site in sites
         for row in site["instances"]
     ]
 
 
-def _age(time: str | None, now: float) -> str:
-    return f"{duration(max(now - parse_time(time), 0))} ago" if time else "never"
+def _format_time_ago(time: str | None, now: float) -> str:
+    return (
+        f"{format_duration_rounded_down(max(now - parse_time(time), 0))} ago" if time else "never"
+    )
 
 
-def reason_lines(sites: Sequence[Site], findings: Sequence[Finding]) -> Iterator[str]:
+def format_unfit_server_reasons(
+    sites: Sequence[Site], findings: Sequence[Finding]
+) -> Iterator[str]:
     """Yield the reason why each unfit server cannot be promoted, unless its state or a finding
     already shows it.
     """
@@ -167,6 +181,6 @@ def reason_lines(sites: Sequence[Site], findings: Sequence[Finding]) -> Iterator
     for site in sites:
         for row in site["instances"]:
             address, reason = row["address"], row["reason"]
-            is_explained = f"server {address}{_of_channel(site)}" in subjects
+            is_explained = f"server {address}{_channel_name_suffix(site)}" in subjects
             if row["fitness"] == "unfit" and not (is_explained or row["state"] in {"down", "lost"}):
                 yield reason if address in reason else f"{address}: {reason}"

@@ -7,13 +7,13 @@ from kingbus.membership.cluster import Cluster
 from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.state.retention import reserve_warning
 
-VOTERS_MIN: Final = 3
+FAULT_TOLERANT_VOTERS_MIN: Final = 3
 """The fewest voters with which a cluster survives the loss of one voter."""
 
-STALL_SECONDS: Final = 5.0
+DISK_STALL_WARNING_SECONDS: Final = 5.0
 
 
-def small_reserve(
+def warn_if_reserve_size_too_small(
     cluster: Cluster, announced: Mapping[int, MemberAttributes], max_binlog_size: int
 ) -> str:
     """Return a warning that names the members whose `reserve-data-size` is too small for the
@@ -25,21 +25,23 @@ def small_reserve(
     return reserve_warning(reserves, max_binlog_size)
 
 
-def lost_redundancy(cluster: Cluster) -> str:
+def warn_if_redundancy_lost(cluster: Cluster) -> str:
     """Return a warning if a cluster that was recovered from one member still has too few voters, or
     else "".
     """
     voters = len(cluster.voters)
-    if voters >= min(VOTERS_MIN, 1 + len(cluster.removed)):
+    if voters >= min(FAULT_TOLERANT_VOTERS_MIN, 1 + len(cluster.removed)):
         return ""
     left = "it has only one voter" if voters == 1 else f"it has only {voters} voters"
     return f"the cluster has had no redundancy since its recovery: {left}"
 
 
-def stalled_disk(writing_seconds: float) -> str:
+def warn_if_disk_stalls(writing_seconds: float) -> str:
     """Return a warning if the current write to the log has been going on for too long, or else
     "".
     """
-    if writing_seconds < STALL_SECONDS:
+    if writing_seconds < DISK_STALL_WARNING_SECONDS:
         return ""
-    return f"the disk stalls: a write to the log has not ended within {STALL_SECONDS:g} s"
+    return (
+        f"the disk stalls: a write to the log has not ended within {DISK_STALL_WARNING_SECONDS:g} s"
+    )

@@ -5,7 +5,7 @@ from typing import Final
 
 from kingbus.api_types import ClusterMemberData
 
-NO_SPARE: Final = "one more failure stops the cluster"
+NO_FAULT_TOLERANCE_TEXT: Final = "one more failure stops the cluster"
 
 
 class Quorum:
@@ -28,7 +28,7 @@ class Quorum:
 
     def __str__(self) -> str:
         """Describe how many members are up, and what the cluster lacks or can still tolerate."""
-        return f"{self.headline}; {NO_SPARE}" if self.has_no_spare else self.headline
+        return f"{self.headline}; {NO_FAULT_TOLERANCE_TEXT}" if self.has_no_spare else self.headline
 
     @property
     def headline(self) -> str:

@@ -10,11 +10,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from kingbus.api_types import MemberStatusData, NodeStatusData, ProblemData, SyncerStatusData
-from kingbus.health.table import TABLE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.units import format_size
 from kingbus.problems import OTHER
 
-_WARNINGS: Final = {
+_CODE_BY_WARNING_PATTERN: Final = {
     r"^the disk is full": "disk-full",
     r"^the disk stalls": "disk-stalls",
     r"less than the reserve of": "disk-small",
@@ -33,49 +33,55 @@ _WARNINGS: Final = {
     r"^an earlier version runs there": "version-old",
     r"^only some members require credentials": "auth-mixed",
 }
-_ERRORS: Final = {
+_CODE_BY_SOURCE_ERROR_PATTERN: Final = {
     r"^reserve full$": "reserve-full",
     r"lacks the privilege REPLICATION SLAVE": "source-privilege",
     r"\(error 1045\)": "source-password",
     r"has purged transactions": "source-purged",
 }
-_WHILE_RUNNING: Final = {r"of the replication group can be pulled from": "source-role"}
-_REFUSALS: Final = {
+_CODE_BY_RUNNING_ERROR_PATTERN: Final = {
+    r"of the replication group can be pulled from": "source-role"
+}
+_CODE_BY_API_ERROR_PATTERN: Final = {
     r"^the cluster already pulls from ": "already-source",
     r"^no such operation": "no-such-operation",
     r"^this node (has not caught up|is installing a snap|does not know the cluster)": "catching-up",
 }
-_SEARCH: Final = {r"is in an accepted gap": "accepted-gap"}
-_DIFFERENCES: Final = {
+_CODE_BY_SEARCH_WARNING: Final = {r"is in an accepted gap": "accepted-gap"}
+_DIVERGENCE_KIND_BY_PATTERN: Final = {
     r"has written transactions without GTIDs": "without-gtids",
     r"has written other transactions in place of some": "passed",
     r"has empty transactions in place of some": "emptied",
     r"has other transactions than the relay received": "replaced",
 }
-_BYTES: Final = re.compile(r"\((\d+)\)")
+_BYTE_COUNT_PATTERN: Final = re.compile(r"\((\d+)\)")
 
 
-def _code(patterns: dict[str, str], text: str, otherwise: str) -> str:
+def _match_code_for_text(patterns: dict[str, str], text: str, otherwise: str) -> str:
     return next((code for pattern, code in patterns.items() if re.search(pattern, text)), otherwise)
 
 
 def code_of_warning(text: str) -> str:
     """Return the problem code for the text of a member's warning."""
-    return _code(_WARNINGS, text, OTHER)
+    return _match_code_for_text(_CODE_BY_WARNING_PATTERN, text, OTHER)
 
 
-def code_of_refusal(message: str) -> str:
+def derive_api_error_code(message: str) -> str:
     """Return the code for an error message of the admin API, or "" if the message has no code."""
-    return _code(_REFUSALS, message, "")
+    return _match_code_for_text(_CODE_BY_API_ERROR_PATTERN, message, "")
 
 
-def codes_of_search(last: Mapping[str, Any]) -> set[str]:
+def derive_search_warning_codes(last: Mapping[str, Any]) -> set[str]:
     """Return the warning codes in the last line of a search result. From a plain text, only the
     codes that clients act on are derived.
     """
     if "warnings" in last:
         return {warning["code"] for warning in last["warnings"]}
-    return {code for pattern, code in _SEARCH.items() if re.search(pattern, last["warning"] or "")}
+    return {
+        code
+        for pattern, code in _CODE_BY_SEARCH_WARNING.items()
+        if re.search(pattern, last["warning"] or "")
+    }
 
 
 def code_of_journal_warning(subject: str, text: str) -> str:
@@ -85,14 +91,14 @@ def code_of_journal_warning(subject: str, text: str) -> str:
     return code_of_warning(text.removeprefix(f"{subject}: "))
 
 
-def kind_of_difference(reason: str) -> str:
+def derive_divergence_kind(reason: str) -> str:
     """Derive the kind of divergence between a server and the relay from the record's message, for
     old HistoryDiffers records that have no `kind`.
     """
-    return _code(_DIFFERENCES, reason, "lost")
+    return _match_code_for_text(_DIVERGENCE_KIND_BY_PATTERN, reason, "lost")
 
 
-def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:
+def iter_member_problems(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:
     """Yield the problems that a member reports, deriving codes for any that it sent only as
     `warnings` text.
     """
@@ -104,15 +110,17 @@ def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemDa
             code = code_of_warning(text)
             yield {
                 "code": code,
-                "severity": TABLE[code].severity,
+                "severity": PROBLEM_KINDS_BY_CODE[code].severity,
                 "subject": member["name"],
-                "text": _BYTES.sub(lambda found: f"({format_size(int(found[1]))})", text),
+                "text": _BYTE_COUNT_PATTERN.sub(
+                    lambda found: f"({format_size(int(found[1]))})", text
+                ),
                 "action": "",
                 "step": "",
             }
 
 
-def error_code_of(source: SyncerStatusData) -> str:
+def get_receiver_error_code(source: SyncerStatusData) -> str:
     """Return the code of a receiver's `error`, deriving it from the text if the leader sent no
     code.
     """
@@ -120,6 +128,10 @@ def error_code_of(source: SyncerStatusData) -> str:
         return code
     error = source.get("error") or ""
     if source["status"] == "running":
-        return _code(_WHILE_RUNNING, error, "source-setting")
+        return _match_code_for_text(_CODE_BY_RUNNING_ERROR_PATTERN, error, "source-setting")
     is_connecting = source["status"] == "connecting"
-    return _code(_ERRORS, error, "source-unreachable" if is_connecting else "source-error")
+    return _match_code_for_text(
+        _CODE_BY_SOURCE_ERROR_PATTERN,
+        error,
+        "source-unreachable" if is_connecting else "source-error",
+    )

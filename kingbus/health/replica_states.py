@@ -7,14 +7,14 @@ A relay knows what it has sent, not what a replica has applied, so no state says
 from typing import Final, Literal, TypeAlias
 
 from kingbus.api_types import ArchiveData, ClusterReplicaData, SeenReplicaData
-from kingbus.health.summary import LAG_SECONDS
+from kingbus.health.summary import LAG_WARNING_SECONDS
 
 State: TypeAlias = Literal["refused", "cut off", "lagging", "away", "attached"]
 """The state of a replica, listed in the order in which tables sort them. The words are also values
 in `/events` and `/live`.
 """
 
-CODES: Final[dict[State, str]] = {
+PROBLEM_CODE_BY_REPLICA_STATE: Final[dict[State, str]] = {
     "away": "replica-away",
     "cut off": "replica-cut-off",
     "refused": "replica-does-not-fit",
@@ -22,20 +22,22 @@ CODES: Final[dict[State, str]] = {
 """The problem code for each state of a replica that is not attached."""
 
 
-def of_attached(replica: ClusterReplicaData) -> State:
+def state_of_attached_replica(replica: ClusterReplicaData) -> State:
     """Return the state of a replica that is attached to a member. A replica with unknown lag counts
     as "attached".
     """
-    return "lagging" if (replica["lag_seconds"] or 0) > LAG_SECONDS else "attached"
+    return "lagging" if (replica["lag_seconds"] or 0) > LAG_WARNING_SECONDS else "attached"
 
 
-def of_absent(replica: SeenReplicaData, archive: ArchiveData | None) -> State:
+def state_of_absent_replica(replica: SeenReplicaData, archive: ArchiveData | None) -> State:
     """Return the state of a known replica that is not attached to any member."""
-    is_purged = replica["is_cut_off"] and not is_archived(replica["channel"], archive)
-    return by_cause(replica.get("refusal"), is_purged=is_purged)
+    is_purged = replica["is_cut_off"] and not does_archive_serve_channel(
+        replica["channel"], archive
+    )
+    return state_from_absence_cause(replica.get("refusal"), is_purged=is_purged)
 
 
-def by_cause(refusal: str | None, *, is_purged: bool) -> State:
+def state_from_absence_cause(refusal: str | None, *, is_purged: bool) -> State:
     """Return the state of an absent replica, given why it got error 1236 and whether its binlog
     file is purged.
     """
@@ -44,7 +46,7 @@ def by_cause(refusal: str | None, *, is_purged: bool) -> State:
     return "cut off" if is_purged else "away"
 
 
-def is_archived(channel: str, archive: ArchiveData | None) -> bool:
+def does_archive_serve_channel(channel: str, archive: ArchiveData | None) -> bool:
     """Return whether the archive serves a channel's purged files. The archive covers only the
     default channel.
     """

@@ -26,7 +26,7 @@ class UnknownSource(TypedDict):
 SourceStatus: TypeAlias = SyncerStatusData | UnknownSource
 
 
-AdminPort: TypeAlias = Literal["led", "answers", "hangs", "closed", "unknown"]
+AdminPortProbeResult: TypeAlias = Literal["led", "answers", "hangs", "closed", "unknown"]
 """The result of probing a member's admin port. `led` means that the port answers and the member has
 a leader.
 """
@@ -50,13 +50,13 @@ class Report(TypedDict):
     failed: dict[str, str]
     """The error message of each admin API request that failed, by request path."""
     named_sources: dict[str, SourceStatus]
-    admin_ports: NotRequired[dict[str, AdminPort]]
+    admin_ports: NotRequired[dict[str, AdminPortProbeResult]]
     """The result of probing the admin port of each member that counts as down, by member name."""
     now: NotRequired[float]
     """The current Unix time, which is added for the checks that depend on it."""
 
 
-def updated_members(
+def refresh_member_states(
     status: ClusterStatusData | None, cluster: list[ClusterMemberData]
 ) -> list[ClusterMemberData]:
     """Return the members of `GET /cluster`, with their up and leader flags updated from the later

@@ -8,18 +8,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, TypeAlias, TypedDict, get_args
 
 from kingbus.api_types import InstanceData, SyncerStatusData
-from kingbus.health.checks.finding import NAMED_MAX, Finding
+from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
 from kingbus.health.quorum import Quorum
-from kingbus.health.released_texts import error_code_of
+from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import Report, attached_replicas
-from kingbus.health.source_effects import holds_commits, waiting_commits
-from kingbus.health.status_rows import readiness, sources_of
-from kingbus.health.summary import duration
+from kingbus.health.source_effects import describe_waiting_commits, holds_commits
+from kingbus.health.status_rows import readiness, receiver_status_by_channel
+from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
-from kingbus.state.identity import identity_of
-from kingbus.texts import for_channel
+from kingbus.state.identity import derive_server_identity
+from kingbus.texts import add_channel_option
 
-RECENT_SECONDS: Final = 3600
+RECENT_FAILOVER_SECONDS: Final = 3600
 """How long after a failover `kingbus status` still mentions it."""
 
 Severity: TypeAlias = Literal["ok", "warning", "degraded", "down"]
@@ -27,12 +27,12 @@ SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
 
 PRIMARY: Final = "primary"
 SUCCESSOR: Final = "successor"
-_ROLES: Final = {"source": PRIMARY, "former-source": "former primary"}
-_WAITING: Final = "WAITING: applications cannot write at the primary"
-_OPEN_PROMOTION: Final = frozenset({"begun", "switched", "calling-off"})
+_ROLE_DISPLAY_NAMES: Final = {"source": PRIMARY, "former-source": "former primary"}
+_COMMITS_WAITING_TEXT: Final = "WAITING: applications cannot write at the primary"
+_UNFINISHED_PROMOTION_STATES: Final = frozenset({"begun", "switched", "calling-off"})
 
 
-class Answer(TypedDict):
+class SummaryLine(TypedDict):
     """One line of a channel's summary in `kingbus status`, about the primary, the safety of
     commits, the failover candidate or the guards.
     """
@@ -84,10 +84,10 @@ class Site(TypedDict):
     """
 
     channel: str
-    primary: Answer
-    commits: Answer
-    successor: Answer
-    guards: Answer
+    primary: SummaryLine
+    commits: SummaryLine
+    successor: SummaryLine
+    guards: SummaryLine
     instances: list[InstanceRow]
     """The channel's servers in display order: the primary, the successor, the servers with a
     problem, and then the rest.
@@ -96,20 +96,20 @@ class Site(TypedDict):
     recent_failover: str | None
 
 
-def sites_of(report: Report, findings: Sequence[Finding], now: float) -> list[Site]:
+def summarize_channels(report: Report, findings: Sequence[Finding], now: float) -> list[Site]:
     """Summarize the database servers of each channel that has recorded servers. `now` is a Unix
     time.
 
     Only the leader reports these servers, so a channel whose source is unknown is left out.
     """
     return [
-        _site(report, channel, source, findings, now)
-        for channel, source in sources_of(report).items()
-        if _has_instances(source)
+        _summarize_channel(report, channel, source, findings, now)
+        for channel, source in receiver_status_by_channel(report).items()
+        if _has_guards_or_known_replicas(source)
     ]
 
 
-def _has_instances(source: SyncerStatusData) -> bool:
+def _has_guards_or_known_replicas(source: SyncerStatusData) -> bool:
     """Return whether a channel has guards or recorded replicas. A plain relay lists only its source
     and its configured addresses.
     """
@@ -122,28 +122,28 @@ def _has_instances(source: SyncerStatusData) -> bool:
     )
 
 
-def _site(
+def _summarize_channel(
     report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding], now: float
 ) -> Site:
     site: Site = {
         "channel": channel,
-        "primary": _primary(source),
-        "commits": _commits(source),
-        "successor": _successor(source, channel),
-        "guards": _guards(source),
+        "primary": _describe_primary(source),
+        "commits": _describe_commit_safety(source),
+        "successor": _describe_failover_candidate(source, channel),
+        "guards": _describe_running_guards(source),
         "instances": [],
         "guard_rows": _guard_rows(source),
-        "recent_failover": _recent_failover(source, now),
+        "recent_failover": _describe_recent_failover(source, now),
     }
-    members = _members_by_identity(report, channel)
+    members = _serving_node_by_replica(report, channel)
     for instance in source.get("instances") or ():
         row = _instance_row(instance, source, members)
-        severities = [row["severity"], *_severities(findings, instance, channel)]
+        severities = [row["severity"], *_list_server_severities(findings, instance, channel)]
         row["severity"] = worst(severities)
         site["instances"].append(row)
     if not Quorum(report["cluster"]).has_leader:
-        _mark_unknown(site, _address(source))
-    site["instances"].sort(key=_importance)
+        _mark_unknown(site, _current_source_address(source))
+    site["instances"].sort(key=_server_display_order_key)
     return site
 
 
@@ -156,8 +156,10 @@ def _mark_unknown(site: Site, address: str) -> None:
     """Mark a channel's summary and servers as unknown, because the leader that reported them has
     been lost since.
     """
-    unknown = _answer("unknown: the relay has no leader", "down")
-    site["primary"] = _answer(f"unknown: the relay has no leader; the last was {address}", "down")
+    unknown = _make_summary_line("unknown: the relay has no leader", "down")
+    site["primary"] = _make_summary_line(
+        f"unknown: the relay has no leader; the last was {address}", "down"
+    )
     site["commits"] = site["successor"] = site["guards"] = unknown
     site["guard_rows"] = []
     for row in site["instances"]:
@@ -169,15 +171,15 @@ def _mark_unknown(site: Site, address: str) -> None:
 # The four answers ---------------------------------------------------------------------------------
 
 
-def _answer(text: str, severity: Severity) -> Answer:
+def _make_summary_line(text: str, severity: Severity) -> SummaryLine:
     return {"text": text, "severity": severity}
 
 
-def _address(source: SyncerStatusData) -> str:
+def _current_source_address(source: SyncerStatusData) -> str:
     return source.get("current_addr") or source["mysql_addr"]
 
 
-def _codes(source: SyncerStatusData, address: str | None = None) -> set[str]:
+def _collect_problem_codes(source: SyncerStatusData, address: str | None = None) -> set[str]:
     """Collect the codes of the channel's problems, or only of those of one server."""
     problems = source.get("problems") or ()
     return {each["code"] for each in problems if address in {None, each["subject"]}}
@@ -185,10 +187,10 @@ def _codes(source: SyncerStatusData, address: str | None = None) -> set[str]:
 
 def _primary_state(source: SyncerStatusData) -> tuple[str, Severity]:
     """Return the state of the source as in an `InstanceRow`, with its severity."""
-    codes = _codes(source, _address(source))
+    codes = _collect_problem_codes(source, _current_source_address(source))
     entries = [each for each in source.get("instances") or () if each["role"] == "source"]
     if source["status"] != "running":
-        is_lost = error_code_of(source) == "source-unreachable" and source.get("error")
+        is_lost = get_receiver_error_code(source) == "source-unreachable" and source.get("error")
         return ("down", "down") if is_lost else ("unknown", "degraded")
     if codes & {"demoted", "not-promoted"} or any(each.get("awaits_opening") for each in entries):
         return "read-only", "degraded"
@@ -197,14 +199,14 @@ def _primary_state(source: SyncerStatusData) -> tuple[str, Severity]:
     return "up", "ok"
 
 
-def _primary(source: SyncerStatusData) -> Answer:
-    address, promotion = _address(source), source.get("promotion")
-    if promotion and promotion["state"] in _OPEN_PROMOTION:
+def _describe_primary(source: SyncerStatusData) -> SummaryLine:
+    address, promotion = _current_source_address(source), source.get("promotion")
+    if promotion and promotion["state"] in _UNFINISHED_PROMOTION_STATES:
         change = f"{promotion['candidate']} in place of {promotion['replaces']}"
-        return _answer(f"undecided: the promotion of {change} has not ended", "degraded")
+        return _make_summary_line(f"undecided: the promotion of {change} has not ended", "degraded")
     state, severity = _primary_state(source)
-    if state == "up" and "second-writer" in _codes(source):
-        return _answer(f"{address}, but another server takes writes too", "down")
+    if state == "up" and "second-writer" in _collect_problem_codes(source):
+        return _make_summary_line(f"{address}, but another server takes writes too", "down")
     remark = {
         "up": "",
         "down": ", but the relay cannot reach it",
@@ -212,84 +214,103 @@ def _primary(source: SyncerStatusData) -> Answer:
         "read-only": ", but it is read-only or a replica",
         "suspect": ", but its rows are suspect",
     }[state]
-    return _answer(address + remark, severity)
+    return _make_summary_line(address + remark, severity)
 
 
-def _commits(source: SyncerStatusData) -> Answer:
+def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
     is_pulled = source["status"] == "running"
     # Report waiting commits even while replicating or without semi-sync, because a full disk or a
     # source's own semi-sync setting also blocks them.
-    if "commits-wait" in _codes(source) and (is_pulled or not source.get("semi_sync")):
-        return _answer(_WAITING, "down")
+    if "commits-wait" in _collect_problem_codes(source) and (
+        is_pulled or not source.get("semi_sync")
+    ):
+        return _make_summary_line(_COMMITS_WAITING_TEXT, "down")
     if not source.get("semi_sync"):
-        return _answer("NOT protected: without semi-sync, a failover may lose commits", "warning")
+        return _make_summary_line(
+            "NOT protected: without semi-sync, a failover may lose commits", "warning"
+        )
     if not is_pulled:
-        return _commits_without_receiver(source)
+        return _describe_unrelayed_commits(source)
     is_safe = source.get("commits_are_safe")
-    if is_safe is False or "second-writer" in _codes(source):
-        return _answer("NOT safe: a confirmed commit may be missing from the relay", "degraded")
+    if is_safe is False or "second-writer" in _collect_problem_codes(source):
+        return _make_summary_line(
+            "NOT safe: a confirmed commit may be missing from the relay", "degraded"
+        )
     if is_safe is None or not source.get("semi_sync_active"):
-        return _answer("unknown: the relay has no proof that the primary waits for it", "warning")
-    return _safe_commits(source)
+        return _make_summary_line(
+            "unknown: the relay has no proof that the primary waits for it", "warning"
+        )
+    return _describe_safe_commits(source)
 
 
-def _safe_commits(source: SyncerStatusData) -> Answer:
+def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
     """Describe commits that are safe at this moment, with what limits the guarantee."""
     if loss := source.get("known_loss"):
-        return _answer(f"safe now, but the relay may lack earlier ones: {loss}", "warning")
-    if "semi-sync-weak" in _codes(source):
-        return _answer("safe now, but the primary's semi-sync settings can end that", "warning")
-    return _answer("safe: every confirmed commit is in the relay", "ok")
+        return _make_summary_line(
+            f"safe now, but the relay may lack earlier ones: {loss}", "warning"
+        )
+    if "semi-sync-weak" in _collect_problem_codes(source):
+        return _make_summary_line(
+            "safe now, but the primary's semi-sync settings can end that", "warning"
+        )
+    return _make_summary_line("safe: every confirmed commit is in the relay", "ok")
 
 
-def _commits_without_receiver(source: SyncerStatusData) -> Answer:
+def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
     """Describe the commits of a source with semi-sync from which nothing is pulled."""
     if holds_commits(source):
         condition = ", even if it is up" if _primary_state(source)[0] == "down" else ""
-        return _answer(_WAITING + condition, "down")
-    if waiting := waiting_commits(source):
-        return _answer(f"NOT safe: {waiting}", "degraded")
-    return _answer("NOT safe: the primary confirms commits without the relay", "degraded")
+        return _make_summary_line(_COMMITS_WAITING_TEXT + condition, "down")
+    if waiting := describe_waiting_commits(source):
+        return _make_summary_line(f"NOT safe: {waiting}", "degraded")
+    return _make_summary_line(
+        "NOT safe: the primary confirms commits without the relay", "degraded"
+    )
 
 
-def _candidate(source: SyncerStatusData) -> str | None:
+def _guard_failover_candidate(source: SyncerStatusData) -> str | None:
     """Return the server that a guard would promote, or None if that server has since become
     unreachable or may have lost rows.
     """
     failover = source.get("failover")
     named = failover["candidate"] if failover else None
     is_ruled_out = any(
-        each["address"] == named and (_is_suspect(each) or each.get("verdict") == "unreachable")
+        each["address"] == named
+        and (_may_have_wrong_rows(each) or each.get("verdict") == "unreachable")
         for each in source.get("instances") or ()
     )
     return None if is_ruled_out else named
 
 
-def _successor(source: SyncerStatusData, channel: str) -> Answer:
+def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> SummaryLine:
     """Describe the server that would take over. The guards' own choice is shown, since ranking the
     servers again could name another.
     """
     failover = source.get("failover")
     if not failover:
-        return _answer("unknown: the leader is too old to report it", "warning")
-    if failover["candidate"] != _candidate(source):
-        return _answer(f"unknown: {failover['candidate']} has just become unfit", "warning")
+        return _make_summary_line("unknown: the leader is too old to report it", "warning")
+    if failover["candidate"] != _guard_failover_candidate(source):
+        return _make_summary_line(
+            f"unknown: {failover['candidate']} has just become unfit", "warning"
+        )
     text = readiness(failover)
     if "--channel" not in text:
-        text = for_channel(text, channel)
-    return _answer(text, "ok" if failover["candidate"] else "warning")
+        text = add_channel_option(text, channel)
+    return _make_summary_line(text, "ok" if failover["candidate"] else "warning")
 
 
-def _guards(source: SyncerStatusData) -> Answer:
+def _describe_running_guards(source: SyncerStatusData) -> SummaryLine:
     failover = source.get("failover")
     if not failover:
-        return _answer("unknown: the leader is too old to report them", "warning")
+        return _make_summary_line("unknown: the leader is too old to report them", "warning")
     if names := failover["guards"]:
-        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-        return _answer(f"{len(names)} running: {', '.join(names[:NAMED_MAX])}{more}", "ok")
+        more = f" and {len(names) - LISTED_NAMES_MAX} more" if len(names) > LISTED_NAMES_MAX else ""
+        return _make_summary_line(
+            f"{len(names)} running: {', '.join(names[:LISTED_NAMES_MAX])}{more}", "ok"
+        )
     if failover["is_guarded"]:
-        return _answer("NONE running, though one is expected", "warning")
-    return _answer("none: a dead primary has to be replaced by hand", "warning")
+        return _make_summary_line("NONE running, though one is expected", "warning")
+    return _make_summary_line("none: a dead primary has to be replaced by hand", "warning")
 
 
 def _guard_rows(source: SyncerStatusData) -> list[GuardRow]:
@@ -301,28 +322,28 @@ def _guard_rows(source: SyncerStatusData) -> list[GuardRow]:
     return [{"name": name, "state": "running", "severity": "ok"} for name in failover["guards"]]
 
 
-def _recent_failover(source: SyncerStatusData, now: float) -> str | None:
+def _describe_recent_failover(source: SyncerStatusData, now: float) -> str | None:
     promotion = source.get("promotion")
     if not promotion or promotion["state"] != "done" or not promotion["time"]:
         return None
     age = max(now - parse_time(promotion["time"]), 0)
-    if age > RECENT_SECONDS:
+    if age > RECENT_FAILOVER_SECONDS:
         return None
     who = "A guard" if promotion["by_guard"] else "An operator"
     change = f"{promotion['candidate']} in place of {promotion['replaces']}"
-    return f"{who} promoted {change} {duration(age)} ago."
+    return f"{who} promoted {change} {format_duration_rounded_down(age)} ago."
 
 
 # The instances ------------------------------------------------------------------------------------
 
 
-def _members_by_identity(report: Report, channel: str) -> dict[str, str]:
+def _serving_node_by_replica(report: Report, channel: str) -> dict[str, str]:
     """Map the identity of each attached replica of a channel to the member that serves it."""
     return {
         identity: each["node"]
         for each in attached_replicas(report)
         if each["channel"] == channel
-        for identity in (each["uuid"].lower(), identity_of("", each["server_id"]))
+        for identity in (each["uuid"].lower(), derive_server_identity("", each["server_id"]))
         if identity
     }
 
@@ -332,11 +353,11 @@ def _instance_row(
 ) -> InstanceRow:
     is_primary = instance["role"] == "source"
     state, severity = _primary_state(source) if is_primary else _replica_state(instance, source)
-    fitness = None if is_primary else _fitness(instance, source)
+    fitness = None if is_primary else _promotion_fitness_label(instance, source)
     is_absent = is_primary or state in {"down", "lost"}
     return {
         "address": instance["address"],
-        "role": _ROLES.get(instance["role"], instance["role"]),
+        "role": _ROLE_DISPLAY_NAMES.get(instance["role"], instance["role"]),
         "state": state,
         "lag": None if is_absent else instance.get("seconds_behind"),
         "priority": instance.get("priority"),
@@ -348,7 +369,7 @@ def _instance_row(
     }
 
 
-def _is_suspect(instance: InstanceData) -> bool:
+def _may_have_wrong_rows(instance: InstanceData) -> bool:
     return bool(instance.get("suspect") or instance["lacks"] or instance.get("is_unexamined"))
 
 
@@ -359,7 +380,7 @@ def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[st
     states: tuple[tuple[bool, str, Severity], ...] = (
         (instance.get("verdict") == "unreachable", "down", "warning"),
         (instance["awaits_rejoin"] and is_pulled and not has_answered, "lost", "warning"),
-        (_is_suspect(instance), "suspect", "warning"),
+        (_may_have_wrong_rows(instance), "suspect", "warning"),
         (not has_answered, "unknown", "warning"),
         (instance["awaits_rejoin"] or bool(instance["held"]), "not rejoined", "warning"),
         (is_stopped, "not replicating", "warning"),
@@ -368,14 +389,14 @@ def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[st
     return next(((state, severity) for applies, state, severity in states if applies), ("up", "ok"))
 
 
-def _fitness(instance: InstanceData, source: SyncerStatusData) -> str:
-    if instance["address"] == _candidate(source):
+def _promotion_fitness_label(instance: InstanceData, source: SyncerStatusData) -> str:
+    if instance["address"] == _guard_failover_candidate(source):
         return SUCCESSOR
     verdict = instance.get("verdict", "unchecked")
     return "unfit" if verdict == "unreachable" else verdict
 
 
-def _severities(
+def _list_server_severities(
     findings: Sequence[Finding], instance: InstanceData, channel: str
 ) -> list[Severity]:
     """List the severities of the findings about a server other than the source.
@@ -386,5 +407,5 @@ def _severities(
     return [each.severity for each in findings if each.subject == subject]
 
 
-def _importance(row: InstanceRow) -> tuple[bool, bool, int]:
+def _server_display_order_key(row: InstanceRow) -> tuple[bool, bool, int]:
     return row["role"] != PRIMARY, row["fitness"] != SUCCESSOR, -SEVERITIES.index(row["severity"])

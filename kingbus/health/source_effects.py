@@ -6,30 +6,30 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.summary import duration
-from kingbus.problems import LOGIN_REFUSALS
-from kingbus.texts import shell_word
+from kingbus.health.summary import format_duration_rounded_down
+from kingbus.problems import LOGIN_REFUSAL_CODES
+from kingbus.texts import quote_shell_word
 
-COMMITS_WAIT: Final = "commits at the source wait for the relay"
-LONG_WAIT_SECONDS: Final = 60
+COMMITS_WAIT_TEXT: Final = "commits at the source wait for the relay"
+OUTAGE_TIMEOUT_THRESHOLD_SECONDS: Final = 60
 """The semi-sync timeout from which waiting commits are reported as an outage. With a shorter
 timeout, the source resumes before anybody reads the status.
 """
 
 
-def switch_off(address: str) -> str:
+def semi_sync_off_command(address: str) -> str:
     """Return the command that switches semi-sync off at a source. It names the address, so that it
     works even while all nodes are down.
     """
-    return f"kingbus source semi-sync off {shell_word(address)} --as USER"
+    return f"kingbus source semi-sync off {quote_shell_word(address)} --as USER"
 
 
 def release(address: str) -> str:
     """Advise the command that lets the source commit without the relay."""
-    return f"To commit without the relay meanwhile: `{switch_off(address)}`"
+    return f"To commit without the relay meanwhile: `{semi_sync_off_command(address)}`"
 
 
-def waiting_commits(source: SyncerStatusData) -> str:
+def describe_waiting_commits(source: SyncerStatusData) -> str:
     """Return a sentence saying that commits wait while nothing is pulled, or "" if the source's
     last known settings do not make them wait.
     """
@@ -37,30 +37,30 @@ def waiting_commits(source: SyncerStatusData) -> str:
         return ""
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     if not settings:
-        return f"{COMMITS_WAIT} until its timeout, if semi-sync is on there"
+        return f"{COMMITS_WAIT_TEXT} until its timeout, if semi-sync is on there"
     if settings.get("enabled") != "ON" or settings.get("wait_no_replica") == "OFF":
         return ""
     timeout = settings.get("timeout", "")
     is_shown = timeout.isdecimal() and int(timeout) >= 1000
-    length = f" of {duration(int(timeout) / 1000)}" if is_shown else ""
-    return f"{COMMITS_WAIT} until its semi-sync timeout{length}"
+    length = f" of {format_duration_rounded_down(int(timeout) / 1000)}" if is_shown else ""
+    return f"{COMMITS_WAIT_TEXT} until its semi-sync timeout{length}"
 
 
 def holds_commits(source: SyncerStatusData) -> bool:
-    """Return whether the source's commits are known to wait for at least `LONG_WAIT_SECONDS` while
-    nothing is pulled.
+    """Return whether the source's commits are known to wait for at least
+    `OUTAGE_TIMEOUT_THRESHOLD_SECONDS` while nothing is pulled.
     """
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     timeout = settings.get("timeout", "")
-    is_long = timeout.isdecimal() and int(timeout) >= LONG_WAIT_SECONDS * 1000
-    return is_long and bool(waiting_commits(source))
+    is_long = timeout.isdecimal() and int(timeout) >= OUTAGE_TIMEOUT_THRESHOLD_SECONDS * 1000
+    return is_long and bool(describe_waiting_commits(source))
 
 
-def refused_login(source: SyncerStatusData) -> tuple[str, str] | None:
+def find_refused_login_problem(source: SyncerStatusData) -> tuple[str, str] | None:
     """Return why a receiver that is pulling could not log in again, and the remedy. Return None if
     no login is refused.
     """
     for problem in source.get("problems") or ():
-        if problem["code"] in LOGIN_REFUSALS:
+        if problem["code"] in LOGIN_REFUSAL_CODES:
             return problem["text"], problem["action"]
     return None

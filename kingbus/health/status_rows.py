@@ -6,7 +6,7 @@ from typing import Any, Final, TypeGuard, get_args
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
 from kingbus.health.report import Report, SourceStatus, attached_replicas
-from kingbus.health.summary import ReplicaNames, duration, urgency
+from kingbus.health.summary import ReplicaNames, cut_off_urgency_key, format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 
 MEMBER_COLUMNS: Final = {
@@ -44,26 +44,31 @@ def member_rows(report: Report) -> list[dict[str, Any]]:
     """
     if report["cluster_status"] is not None:
         return [
-            {**each, "state": _state(is_up=each["isUp"], silent=each["problem"] is not None)}
+            {
+                **each,
+                "state": _member_state_label(
+                    is_up=each["isUp"], silent=each["problem"] is not None
+                ),
+            }
             for each in report["cluster_status"]["members"]
         ]
     return [
         {
             **each,
             "role": "leader" if each["isLeader"] else "learner" if each["isLearner"] else "voter",
-            "state": _state(is_up=each.get("isUp", True), silent=False),
+            "state": _member_state_label(is_up=each.get("isUp", True), silent=False),
         }
         for each in report["cluster"]
     ]
 
 
-def _state(*, is_up: bool, silent: bool) -> str:
+def _member_state_label(*, is_up: bool, silent: bool) -> str:
     if not is_up:
         return "down"
     return "no answer" if silent else "up"
 
 
-def sources_of(report: Report) -> dict[str, SyncerStatusData]:
+def receiver_status_by_channel(report: Report) -> dict[str, SyncerStatusData]:
     """Return the receiver status of each channel that has a source, by channel name."""
     sources = {"": report["source"], **report["named_sources"]}
     return {channel: each for channel, each in sources.items() if _is_configured(each)}
@@ -82,11 +87,11 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
             **source,
             "channel": channel,
             "address": source.get("current_addr") or source["mysql_addr"],
-            "behind": duration(source.get("seconds_behind_source")),
-            "semi_sync": _semi_sync(source),
-            "tls": _tls(source),
+            "behind": format_duration_rounded_down(source.get("seconds_behind_source")),
+            "semi_sync": _describe_semi_sync_state(source),
+            "tls": _describe_tls_state(source),
         }
-        for channel, source in sources_of(report).items()
+        for channel, source in receiver_status_by_channel(report).items()
     ]
 
 
@@ -99,27 +104,27 @@ def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
     """
     crashes = [
         f"After a crash, {each['address']} would be suspect: it has {each['lax_flushing']}"
-        for source in sources_of(report).values()
+        for source in receiver_status_by_channel(report).values()
         for each in source.get("instances") or ()
         if each.get("lax_flushing") and each["may_promote"] and not each["suspect"]
     ]
     failovers = [
         f"Automatic failover{f' of channel {channel}' if channel else ''}: {readiness(found)}"
-        for channel, source in sources_of(report).items()
+        for channel, source in receiver_status_by_channel(report).items()
         if channel not in answered
         if (found := source.get("failover")) and (source["semi_sync"] or found["is_guarded"])
     ]
     return failovers + crashes
 
 
-def reach_lines(report: Report, now: float) -> Iterator[str]:
+def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
     """Yield a line for each channel that says how far back its log reaches. Older nodes do not
     report this.
     """
     for channel in report["channels"]:
         if since := channel.get("first_time"):
             name = f" of channel {channel['name']}" if channel["name"] else ""
-            age = duration(max(now - parse_time(since), 0))
+            age = format_duration_rounded_down(max(now - parse_time(since), 0))
             start = f"the start of {channel.get('first_file')} at {since}"
             if channel.get("first_is_complete"):
                 yield f"The log{name} reaches back {age}, to {start}"
@@ -134,7 +139,7 @@ def readiness(failover: FailoverReadinessData) -> str:
     return f"{'would not work' if failover['is_guarded'] else 'off'}: {failover['obstacle']}"
 
 
-def _tls(source: SyncerStatusData) -> str | None:
+def _describe_tls_state(source: SyncerStatusData) -> str | None:
     """Describe the encryption of the connection to the source. Return None if there is no
     connection, or the leader does not report it.
     """
@@ -146,7 +151,7 @@ def _tls(source: SyncerStatusData) -> str | None:
     return "encrypted, verified" if mode.startswith("verify") else "encrypted"
 
 
-def _semi_sync(source: SyncerStatusData) -> str:
+def _describe_semi_sync_state(source: SyncerStatusData) -> str:
     if not source.get("semi_sync"):
         return "off"
     if not source.get("semi_sync_active"):
@@ -164,31 +169,33 @@ def replica_rows(report: Report) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = [
         {
             **replica,
-            "state": replica_states.of_attached(replica),
-            "sent": _sent(replica),
-            "cut_off": duration(replica.get("seconds_until_cut_off")),
+            "state": replica_states.state_of_attached_replica(replica),
+            "sent": _describe_send_lag(replica),
+            "cut_off": format_duration_rounded_down(replica.get("seconds_until_cut_off")),
         }
-        for replica in sorted(attached_replicas(report), key=urgency)
+        for replica in sorted(attached_replicas(report), key=cut_off_urgency_key)
     ]
     rows += [
         {
             **absent,
             "server_id": None,
             "node": None,
-            "state": replica_states.of_absent(absent, report["archive"]),
+            "state": replica_states.state_of_absent_replica(absent, report["archive"]),
             "sent": f"last seen {absent['last_seen']}",
-            "cut_off": None if absent["is_cut_off"] else duration(absent["seconds_until_cut_off"]),
+            "cut_off": None
+            if absent["is_cut_off"]
+            else format_duration_rounded_down(absent["seconds_until_cut_off"]),
         }
-        for absent in sorted(status["away"] if status else (), key=urgency)
+        for absent in sorted(status["away"] if status else (), key=cut_off_urgency_key)
     ]
     return sorted(rows, key=lambda row: get_args(replica_states.State).index(row["state"]))
 
 
-def _sent(replica: ClusterReplicaData) -> str:
+def _describe_send_lag(replica: ClusterReplicaData) -> str:
     """Describe how far a replica lags in receiving transactions from the node that serves it."""
     if replica["lag_bytes"] == 0:
         return "all"
-    behind = duration(replica["lag_seconds"])
+    behind = format_duration_rounded_down(replica["lag_seconds"])
     return f"{behind} behind" if behind else "unknown"
 
 

@@ -13,30 +13,36 @@ from kingbus.api_types import (
 )
 from kingbus.inputs.units import format_size
 
-SOON_SECONDS: Final = 3600
-LAG_SECONDS: Final = 60
-_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
+CUT_OFF_WARNING_SECONDS: Final = 3600
+LAG_WARNING_SECONDS: Final = 60
+_DURATION_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
-def copy_text(donor: str, done_bytes: int, total_bytes: int, seconds_left: int | None) -> str:
+def describe_copy_progress(
+    donor: str, done_bytes: int, total_bytes: int, seconds_left: int | None
+) -> str:
     """Describe the progress of a member that copies a peer's files."""
     text = f"copying from {donor}: {format_size(done_bytes)} of {format_size(total_bytes)}"
-    return text if seconds_left is None else f"{text}, {duration(max(1, seconds_left))} left"
+    return (
+        text
+        if seconds_left is None
+        else f"{text}, {format_duration_rounded_down(max(1, seconds_left))} left"
+    )
 
 
-def duration(seconds: float | None) -> str | None:
+def format_duration_rounded_down(seconds: float | None) -> str | None:
     """Format a duration in a single unit, rounded down, such as `3 h`. A unit is used once the
     duration reaches two of it.
     """
     if seconds is None:
         return None
-    for size, unit in _UNITS:
+    for size, unit in _DURATION_UNITS:
         if seconds >= 2 * size:
             return f"{int(seconds // size)} {unit}"
     return f"{int(seconds)} s"
 
 
-def lacks_listener(status: ClusterStatusData) -> bool:
+def is_replica_listener_missing(status: ClusterStatusData) -> bool:
     """Return whether replicas are absent and no member listens for them.
 
     Only the default channel is checked, because members report only its listener.
@@ -60,7 +66,7 @@ class ReplicaNames:
     """
 
     def __init__(self, replicas: Iterable[Replica]) -> None:
-        distinct = {(each["host"], _identity(each)) for each in replicas}
+        distinct = {(each["host"], _replica_uuid_or_server_id(each)) for each in replicas}
         self._on_host = Counter(host for host, _ in distinct)
 
     @classmethod
@@ -70,7 +76,9 @@ class ReplicaNames:
 
     def of(self, replica: Replica) -> str:
         """Return the name of a replica."""
-        return self.named(replica["host"], _identity(replica), replica.get("channel"))
+        return self.named(
+            replica["host"], _replica_uuid_or_server_id(replica), replica.get("channel")
+        )
 
     def named(self, host: str, identity: str, channel: object) -> str:
         """Return the name of the replica with this host, identity and channel."""
@@ -80,14 +88,14 @@ class ReplicaNames:
         return f"{name} of channel {channel}" if channel else name
 
 
-def _identity(replica: Replica) -> str:
+def _replica_uuid_or_server_id(replica: Replica) -> str:
     """Return a replica's UUID, or its server id for an attached MariaDB replica, which has no
     UUID.
     """
     return replica["uuid"] or f"server id {replica.get('server_id')}"
 
 
-def urgency(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
+def cut_off_urgency_key(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
     """Return a sort key that puts first the replica whose next binlog file will be purged
     soonest.
     """
@@ -95,10 +103,10 @@ def urgency(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
     return (float("inf") if seconds is None else seconds), replica["uuid"]
 
 
-def cut_off_in(seconds: float) -> str:
+def describe_time_until_cut_off(seconds: float) -> str:
     """Describe when a binlog file that a replica needs will be purged, worded to follow the
     replica's name.
     """
     if seconds < 1:
         return "can be cut off at any moment"
-    return f"will be cut off in {duration(seconds)}"
+    return f"will be cut off in {format_duration_rounded_down(seconds)}"

@@ -7,8 +7,8 @@ docs/reference/findings.md all follow from it.
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kingbus.problems import LOCKOUT, NO_TAKEOVER, OTHER, Problem, Severity
-from kingbus.texts import seed_command
+from kingbus.problems import LOCKOUT_RISK_CODE, OTHER, TAKEOVER_UNREADY_CODE, Problem, Severity
+from kingbus.texts import instance_seed_command
 
 
 class Alert(NamedTuple):
@@ -45,63 +45,71 @@ class ProblemKind:
     """The condition under which this problem is only a warning, in words."""
 
 
-_NO_LEADER: Final = Alert("KingbusNoLeader", "30s")
-_NODE_DOWN: Final = Alert("KingbusNodeDown", "1m")
-NOT_READY: Final = Alert("KingbusNodeNotReady", "5m")
-_UNKNOWN: Final = Alert("KingbusStatusUnknown", "5m")
-_FAILED: Final = Alert("KingbusReceiverFailed", "30s")
-_UNSAFE: Final = Alert("KingbusSemiSyncOff", "5m")
-_SETTING: Final = Alert("KingbusSourceSetting", "10m")
-_DIVERGED: Final = Alert("KingbusServersDiverge", "30s")
-_ROLE: Final = Alert("KingbusSourceRole", "2m")
-_INSTANCE: Final = Alert("KingbusInstanceLost", "2m")
-_LOCKED_OUT: Final = Alert("KingbusReplicasLockedOut", "2m")
-_RESERVE: Final = Alert("KingbusReserveTooSmall", "10m")
-_VERSIONS: Final = Alert("KingbusVersionsDiffer", "1d")
-_UNUSABLE: Final = Alert("KingbusCertificateUnusable", "5m")
-_ENCRYPTION: Final = Alert("KingbusArchiveEncryption", "5m")
-_INCOMPLETE: Final = Alert("KingbusArchiveIncomplete", "5m")
+_NO_LEADER_ALERT: Final = Alert("KingbusNoLeader", "30s")
+_NODE_DOWN_ALERT: Final = Alert("KingbusNodeDown", "1m")
+NODE_NOT_READY_ALERT: Final = Alert("KingbusNodeNotReady", "5m")
+_STATUS_UNKNOWN_ALERT: Final = Alert("KingbusStatusUnknown", "5m")
+_RECEIVER_FAILED_ALERT: Final = Alert("KingbusReceiverFailed", "30s")
+_SEMI_SYNC_OFF_ALERT: Final = Alert("KingbusSemiSyncOff", "5m")
+_SOURCE_SETTING_ALERT: Final = Alert("KingbusSourceSetting", "10m")
+_SERVERS_DIVERGE_ALERT: Final = Alert("KingbusServersDiverge", "30s")
+_SOURCE_ROLE_ALERT: Final = Alert("KingbusSourceRole", "2m")
+_INSTANCE_LOST_ALERT: Final = Alert("KingbusInstanceLost", "2m")
+_REPLICAS_LOCKED_OUT_ALERT: Final = Alert("KingbusReplicasLockedOut", "2m")
+_RESERVE_TOO_SMALL_ALERT: Final = Alert("KingbusReserveTooSmall", "10m")
+_VERSIONS_DIFFER_ALERT: Final = Alert("KingbusVersionsDiffer", "1d")
+_CERTIFICATE_UNUSABLE_ALERT: Final = Alert("KingbusCertificateUnusable", "5m")
+_ARCHIVE_ENCRYPTION_ALERT: Final = Alert("KingbusArchiveEncryption", "5m")
+_ARCHIVE_INCOMPLETE_ALERT: Final = Alert("KingbusArchiveIncomplete", "5m")
 
-_SYNCHRONIZE: Final = (
+_SYNCHRONIZE_CLOCKS_ADVICE: Final = (
     "synchronize the clocks: `chronyc tracking` or `timedatectl` shows their state"
 )
-_RENEW: Final = "put a new certificate and its key in the same files: they need no restart"
-_MORE_FILES: Final = "raise the limit (LimitNOFILE of systemd, ulimit -n) and restart the member"
-_MORE_RESERVE: Final = "set a larger reserve-data-size on every member, and restart one at a time"
-_CANDIDATES: Final = "kingbus source candidates"
-_SWITCH_ON: Final = "kingbus source semi-sync on --as USER"
-_UPGRADE: Final = "kingbus cluster upgrade-check"
-WAY_OUT: Final = (
+_RENEW_CERTIFICATE_ADVICE: Final = (
+    "put a new certificate and its key in the same files: they need no restart"
+)
+_RAISE_FILE_LIMIT_ADVICE: Final = (
+    "raise the limit (LimitNOFILE of systemd, ulimit -n) and restart the member"
+)
+_RAISE_RESERVE_SIZE_ADVICE: Final = (
+    "set a larger reserve-data-size on every member, and restart one at a time"
+)
+_LIST_CANDIDATES_COMMAND: Final = "kingbus source candidates"
+_SEMI_SYNC_ON_COMMAND: Final = "kingbus source semi-sync on --as USER"
+_UPGRADE_CHECK_COMMAND: Final = "kingbus cluster upgrade-check"
+SEMI_SYNC_OFF_ADVICE: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
-AWAIT_COOL_DOWN: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
-LIST_INSTANCES: Final = "kingbus instance list"
-END_MAINTENANCE: Final = "kingbus source maintenance off"
-ADD_VOTERS: Final = (
+AWAIT_COOL_DOWN_ADVICE: Final = (
+    "wait for the cool-down; if the source dies meanwhile, promote by hand"
+)
+LIST_INSTANCES_COMMAND: Final = "kingbus instance list"
+END_MAINTENANCE_COMMAND: Final = "kingbus source maintenance off"
+ADD_VOTERS_ADVICE: Final = (
     "add members until three vote. For each: `kingbus token create`, then on its machine, with an "
     "empty data-dir: `kingbus join --config FILE --via {via} --token TOKEN`"
 )
 
-_MEMBERS: Final = {
+_MEMBER_PROBLEM_KINDS: Final = {
     "node-silent": ProblemKind(
         "down",
         None,
         "the node asked does not answer",
         "start kingbus there; meanwhile, ask another member with --admin URL",
         "check the address, or ask another member with --admin URL. If the node does not run, "
-        f"start it: `kingbus run --config FILE`. {WAY_OUT}",
+        f"start it: `kingbus run --config FILE`. {SEMI_SYNC_OFF_ADVICE}",
         is_broken=True,
     ),
     "request-failed": ProblemKind(
         "degraded",
-        _UNKNOWN,
+        _STATUS_UNKNOWN_ALERT,
         "a request for part of the status failed, so other faults may be hidden",
         "check the node's log, and ask another member",
     ),
     "no-majority": ProblemKind(
         "down",
-        _NO_LEADER,
+        _NO_LEADER_ALERT,
         "too few voters are up, and nothing new is stored",
         "start the members that are down",
         cause="too many voters are down, or this node cannot reach their peer-url",
@@ -109,7 +117,7 @@ _MEMBERS: Final = {
     ),
     "no-leader": ProblemKind(
         "down",
-        _NO_LEADER,
+        _NO_LEADER_ALERT,
         "there is no leader, and nothing new is stored",
         "wait for the election; if it fails, solve the members' other problems",
         "wait for the election: `kingbus status --watch`. If it fails, solve the members' other "
@@ -120,18 +128,21 @@ _MEMBERS: Final = {
     ),
     "node-cut-off": ProblemKind(
         "down",
-        NOT_READY,
+        NODE_NOT_READY_ALERT,
         "the node asked cannot reach the others, which have a leader",
         "repair the network between this node and the peer-url of the others",
         cause="a firewall, a route or a name keeps it from their peer-url",
         is_broken=True,
     ),
     "member-down": ProblemKind(
-        "degraded", _NODE_DOWN, "a member is not reached", "start kingbus on that member's machine"
+        "degraded",
+        _NODE_DOWN_ALERT,
+        "a member is not reached",
+        "start kingbus on that member's machine",
     ),
     "member-silent": ProblemKind(
         "degraded",
-        _NODE_DOWN,
+        _NODE_DOWN_ALERT,
         "a member runs, but hangs or is not reached at its peer-url",
         "check its log, its CPU usage and its disk; restart it if this persists",
     ),
@@ -140,13 +151,13 @@ _MEMBERS: Final = {
         Alert("KingbusNoRedundancy", "15m"),
         "voters were removed or lost and not replaced, so any failure stops the cluster",
         "add members until three vote, with kingbus token create and kingbus join",
-        ADD_VOTERS.format(via="URL"),
+        ADD_VOTERS_ADVICE.format(via="URL"),
         "the recovery removed all other members; one more failure stops the cluster",
         mild_if="the cluster has had two voters from the start",
     ),
     "member-behind": ProblemKind(
         "degraded",
-        NOT_READY,
+        NODE_NOT_READY_ALERT,
         "a member lacks more than 64 MB, or something that is more than 5 s old",
         "wait until it has caught up, and restart no other member meanwhile",
         cause="it is catching up after a pause, or its disk or network is too slow",
@@ -154,7 +165,7 @@ _MEMBERS: Final = {
     ),
     "listener-stopped": ProblemKind(
         "degraded",
-        NOT_READY,
+        NODE_NOT_READY_ALERT,
         "replicas cannot attach to a member",
         "start its listener with kingbus server start",
         cause="its listener was stopped, or never started",
@@ -163,29 +174,30 @@ _MEMBERS: Final = {
     ),
     "versions-differ": ProblemKind(
         "warning",
-        _VERSIONS,
+        _VERSIONS_DIFFER_ALERT,
         "the members run different versions",
         "upgrade the older members, one at a time",
-        f"upgrade the older members, one at a time: `{_UPGRADE}` shows which can be stopped now",
+        "upgrade the older members, one at a time: "
+        f"`{_UPGRADE_CHECK_COMMAND}` shows which can be stopped now",
         "new kinds of log entries are not used until all members support them",
     ),
     "version-old": ProblemKind(
         "warning",
-        _VERSIONS,
+        _VERSIONS_DIFFER_ALERT,
         "a member is too old to report its replicas",
         "upgrade this member",
         cause="its replicas are missing here",
     ),
     "not-encrypted": ProblemKind(
         "warning",
-        _VERSIONS,
+        _VERSIONS_DIFFER_ALERT,
         "a member is too old for TLS between members",
         "upgrade the older members, one at a time",
         cause="an older version runs there",
     ),
     "auth-mixed": ProblemKind(
         "warning",
-        _VERSIONS,
+        _VERSIONS_DIFFER_ALERT,
         "only some members require credentials, and all will after the upgrade",
         "give each client a token or an account, then upgrade the remaining members",
         "give each client there a token or an account (--token-file FILE, or kingbus login) before "
@@ -208,7 +220,7 @@ _MEMBERS: Final = {
     ),
 }
 
-_MACHINES: Final = {
+_MACHINE_PROBLEM_KINDS: Final = {
     "disk-full": ProblemKind(
         "degraded",
         Alert("KingbusDiskFull", "30s"),
@@ -258,16 +270,17 @@ _MACHINES: Final = {
     ),
     "reserve-full": ProblemKind(
         "degraded",
-        _FAILED,
+        _RECEIVER_FAILED_ALERT,
         "the open file fills the reserve, and the receiver is paused",
-        _MORE_RESERVE,
-        f"{_MORE_RESERVE}. A smaller max_binlog_size at the source keeps it from happening again",
+        _RAISE_RESERVE_SIZE_ADVICE,
+        f"{_RAISE_RESERVE_SIZE_ADVICE}. A smaller max_binlog_size "
+        "at the source keeps it from happening again",
         "the open file is never purged, and fills the reserve by itself",
         is_broken=True,
     ),
     "reserve-small": ProblemKind(
         "warning",
-        _RESERVE,
+        _RESERVE_TOO_SMALL_ALERT,
         "the open file will fill the reserve",
         "set a larger reserve-data-size everywhere, or a smaller max_binlog_size at the source",
         cause="only complete files are purged, never the open one; once that fills the reserve, "
@@ -275,7 +288,7 @@ _MACHINES: Final = {
     ),
     "reserve-short": ProblemKind(
         "warning",
-        _RESERVE,
+        _RESERVE_TOO_SMALL_ALERT,
         "at the rate of the last ten minutes, the reserve does not last for `retain.replicas-for`",
         "set a larger reserve-data-size on every member, or let an archive serve older files",
     ),
@@ -283,7 +296,7 @@ _MACHINES: Final = {
         "warning",
         Alert("KingbusFilesRunOut", "5m"),
         "a member has three quarters of its open files in use",
-        _MORE_FILES,
+        _RAISE_FILE_LIMIT_ADVICE,
         cause="each replica needs two",
     ),
     "clock-differs": ProblemKind(
@@ -291,14 +304,14 @@ _MACHINES: Final = {
         Alert("KingbusClocksDiffer", "5m"),
         "a member's clock is 5 s or more off the asked node's, or a source's off the leader's",
         "synchronize the clocks",
-        _SYNCHRONIZE,
+        _SYNCHRONIZE_CLOCKS_ADVICE,
         "its clock or that of this node is wrong; certificates and the age of files depend on it",
     ),
     "certificate-expired": ProblemKind(
         "degraded",
-        _UNUSABLE,
+        _CERTIFICATE_UNUSABLE_ALERT,
         "a certificate of your own has expired",
-        _RENEW,
+        _RENEW_CERTIFICATE_ADVICE,
         cause="clients that verify it refuse the connection",
         is_broken=True,
     ),
@@ -306,27 +319,27 @@ _MACHINES: Final = {
         "warning",
         Alert("KingbusCertificateExpires", "10m"),
         "a certificate of your own or of a replica expires within 14 days",
-        _RENEW,
+        _RENEW_CERTIFICATE_ADVICE,
         cause="from then on, whoever verifies it refuses the connection",
     ),
     "certificate-unusable": ProblemKind(
         "warning",
-        _UNUSABLE,
+        _CERTIFICATE_UNUSABLE_ALERT,
         "the files of a certificate cannot be used",
         "correct the files: they are read without a restart",
     ),
 }
 
 
-def _diverged(meaning: str, severity: Severity = "degraded") -> ProblemKind:
+def _make_divergence_problem_kind(meaning: str, severity: Severity = "degraded") -> ProblemKind:
     """Build the table entry for diverged histories that stop the receiver. Each remedy may lose
     data, so the action refers to the full list.
     """
     action = "choose among the commands that kingbus status shows for this server"
-    return ProblemKind(severity, _DIVERGED, meaning, action, is_broken=True)
+    return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, is_broken=True)
 
 
-_SOURCES: Final = {
+_SOURCE_PROBLEM_KINDS: Final = {
     "commits-wait": ProblemKind(
         "down",
         Alert("KingbusCommitsWait", "15s"),
@@ -337,7 +350,7 @@ _SOURCES: Final = {
     ),
     "source-unknown": ProblemKind(
         "degraded",
-        _UNKNOWN,
+        _STATUS_UNKNOWN_ALERT,
         "the leader did not report a source",
         "check the leader's log; restart the leader if this persists",
         cause="the leader hangs, or this node does not reach its peer-url",
@@ -354,14 +367,15 @@ _SOURCES: Final = {
         Alert("KingbusSourceUnreachable", "2m"),
         "the source cannot be reached",
         "bring the source back, or promote a replica with kingbus source failover --promote",
-        f"bring it back, or promote another server: `{_CANDIDATES}` compares them, and "
+        "bring it back, or promote another server: "
+        f"`{_LIST_CANDIDATES_COMMAND}` compares them, and "
         "`kingbus source failover --to HOST:PORT --promote USER` changes to one",
         "the receiver is connecting",
         is_broken=True,
     ),
     "source-password": ProblemKind(
         "degraded",
-        _FAILED,
+        _RECEIVER_FAILED_ALERT,
         "the source refuses user or password",
         "kingbus source password --password-file FILE",
         "`kingbus source password --password-file FILE`, with the user's password at the source",
@@ -369,7 +383,7 @@ _SOURCES: Final = {
     ),
     "source-privilege": ProblemKind(
         "degraded",
-        _FAILED,
+        _RECEIVER_FAILED_ALERT,
         "the source's user may not replicate",
         "grant REPLICATION SLAVE to that user at the source",
         "`GRANT REPLICATION SLAVE` at the source, then `kingbus source start`",
@@ -377,7 +391,7 @@ _SOURCES: Final = {
     ),
     "source-purged": ProblemKind(
         "degraded",
-        _FAILED,
+        _RECEIVER_FAILED_ALERT,
         "the source has purged what the relay needs next",
         "fail over to a server that still has the transactions, or accept the gap",
         "`kingbus source failover --to HOST:PORT`, with a server that still has it. If none has, "
@@ -387,7 +401,7 @@ _SOURCES: Final = {
     ),
     "source-error": ProblemKind(
         "degraded",
-        _FAILED,
+        _RECEIVER_FAILED_ALERT,
         "for another reason, nothing comes from the source, or it refuses new connections",
         "remove the cause that the error names, then run kingbus source start",
         "once the cause is fixed: `kingbus source start`, which retries immediately",
@@ -410,7 +424,7 @@ _SOURCES: Final = {
     ),
     "source-setting": ProblemKind(
         "warning",
-        _SETTING,
+        _SOURCE_SETTING_ALERT,
         "a setting at the source keeps transactions away from the relay",
         "restart the source with log_replica_updates = ON",
         "at the source: `log_replica_updates = ON` in its configuration file (before 8.0.26 and on "
@@ -419,7 +433,7 @@ _SOURCES: Final = {
     ),
     "source-role": ProblemKind(
         "warning",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "no member of the replication group with the configured role can be pulled from",
         "let the relay reach the member that has the role",
         "let the relay reach that member. If it lacks transactions, look there at what its applier "
@@ -428,19 +442,19 @@ _SOURCES: Final = {
     ),
     "not-promoted": ProblemKind(
         "degraded",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "the new source is still read-only after a failover",
         "make the new source writable",
     ),
     "promotion-open": ProblemKind(
         "degraded",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "a promotion has begun, and is neither done nor called off",
         "repeat kingbus source failover --promote, or run kingbus source call-off",
     ),
     "not-rejoined": ProblemKind(
         "degraded",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "a former source replicates with semi-sync still on, and applies nothing",
         "kingbus source rejoin HOST:PORT --as USER",
         is_broken=True,
@@ -449,66 +463,66 @@ _SOURCES: Final = {
         "warning",
         Alert("KingbusFailoverUnready", "15m"),
         "a guard was started, but a dead source would not be replaced now",
-        _CANDIDATES,
+        _LIST_CANDIDATES_COMMAND,
     ),
     "cool-down": ProblemKind(
         "warning",
         Alert("KingbusFailoverCoolDown", "0s"),
         "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
-        AWAIT_COOL_DOWN,
+        AWAIT_COOL_DOWN_ADVICE,
         "wait until it ends, or restart the guards with a shorter --cool-down. If the source dies "
         "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
         "whatever brought the last source down might bring down one server after another",
     ),
     "instance-down": ProblemKind(
         "warning",
-        _INSTANCE,
+        _INSTANCE_LOST_ALERT,
         "a recorded database server does not answer",
         "start the database server",
     ),
     "instance-replaced": ProblemKind(
         "warning",
-        _INSTANCE,
+        _INSTANCE_LOST_ALERT,
         "another server, or a wiped one, answers at the address of a recorded one",
         "kingbus instance seed HOST:PORT --as USER",
     ),
     "instance-unfit": ProblemKind(
         "warning",
-        _INSTANCE,
+        _INSTANCE_LOST_ALERT,
         "a replica that guards may promote is not fit for that",
-        LIST_INSTANCES,
+        LIST_INSTANCES_COMMAND,
     ),
     "instance-suspect": ProblemKind(
         "warning",
-        _INSTANCE,
+        _INSTANCE_LOST_ALERT,
         "a candidate may have other rows than the source, so guards do not promote it",
         "kingbus instance verify HOST:PORT --as USER",
     ),
     "source-suspect": ProblemKind(
         "degraded",
-        _DIVERGED,
+        _SERVERS_DIVERGE_ALERT,
         "the source may have lost rows, so guards do not make it writable",
         "kingbus instance verify HOST:PORT --as USER --against HOST:PORT",
     ),
     "transactions-kept": ProblemKind(
         "degraded",
-        _DIVERGED,
+        _SERVERS_DIVERGE_ALERT,
         "a former source has transactions that a guard will not take back",
         "kingbus source rejoin HOST:PORT --as USER",
     ),
     "incident": ProblemKind(
         "degraded",
-        _DIVERGED,
+        _SERVERS_DIVERGE_ALERT,
         "the source has logged an INCIDENT event: its binary log lacks changes",
         "rebuild the replicas and make a new backup, then run kingbus source clear-incident",
         "the source's error log says which changes are missing. Rebuild the replicas from the "
-        f"source (`{seed_command()} --from SOURCE`) "
+        f"source (`{instance_seed_command()} --from SOURCE`) "
         "and make a new backup. Then: `kingbus source clear-incident`",
         is_broken=True,
     ),
     "demoted": ProblemKind(
         "degraded",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "the source has become read-only",
         "make the source writable again, or fail over to the server that was promoted",
         is_broken=True,
@@ -516,65 +530,81 @@ _SOURCES: Final = {
     ),
     "not-replicating": ProblemKind(
         "warning",
-        _ROLE,
+        _SOURCE_ROLE_ALERT,
         "the source is a replica on purpose, and its replication is stopped",
         "at the source: START REPLICA",
     ),
     "semi-sync-off": ProblemKind(
         "degraded",
-        _UNSAFE,
+        _SEMI_SYNC_OFF_ALERT,
         "semi-sync is configured, but the source does not wait for the relay",
-        _SWITCH_ON,
+        _SEMI_SYNC_ON_COMMAND,
     ),
     "semi-sync-timed-out": ProblemKind(
         "degraded",
-        _UNSAFE,
+        _SEMI_SYNC_OFF_ALERT,
         "the source has fallen back to asynchronous replication",
         "wait until the relay has caught up; if it does not acknowledge, switch its semi-sync on",
     ),
     "semi-sync-shared": ProblemKind(
         "degraded",
-        _UNSAFE,
+        _SEMI_SYNC_OFF_ALERT,
         "other replicas acknowledge commits without the relay",
         "turn semi-sync off at the source's other replicas",
     ),
     "semi-sync-weak": ProblemKind(
         "warning",
-        _SETTING,
+        _SOURCE_SETTING_ALERT,
         "the source waits for the relay now, but a semi-sync setting lets it lose commits",
-        _SWITCH_ON,
+        _SEMI_SYNC_ON_COMMAND,
     ),
-    LOCKOUT: ProblemKind(
+    LOCKOUT_RISK_CODE: ProblemKind(
         "warning",
-        _SETTING,
+        _SOURCE_SETTING_ALERT,
         "the relay could not log in if waiting commits took every connection of the source",
-        _SWITCH_ON,
+        _SEMI_SYNC_ON_COMMAND,
     ),
-    NO_TAKEOVER: ProblemKind(
+    TAKEOVER_UNREADY_CODE: ProblemKind(
         "degraded",
         Alert("KingbusTakeoverUnready", "2m"),
         "a voter has no spare connections at the source, so commits may stop if it has to lead",
         "let this member reach the source and log in there; if access was denied, restart it then",
     ),
-    "second-writer": _diverged("another server takes writes that the relay will not get", "down"),
-    "stranded": _diverged("a former source has transactions that the relay will not get"),
-    "ahead": _diverged("a server receives transactions that the read-only source does not"),
-    "history-differs": _diverged("a server has lost or replaced transactions of the relay"),
-    "gap": _diverged("a server that would be the source has purged what the relay lacks"),
-    "errant": _diverged("a server that would be the source has errant transactions"),
-    "stray": _diverged("a promoted server lacks transactions of the relay"),
-    "abandoned": _diverged("a server has a transaction whose loss was accepted"),
-    "unproven": _diverged("a server refuses to show a transaction that it has"),
+    "second-writer": _make_divergence_problem_kind(
+        "another server takes writes that the relay will not get", "down"
+    ),
+    "stranded": _make_divergence_problem_kind(
+        "a former source has transactions that the relay will not get"
+    ),
+    "ahead": _make_divergence_problem_kind(
+        "a server receives transactions that the read-only source does not"
+    ),
+    "history-differs": _make_divergence_problem_kind(
+        "a server has lost or replaced transactions of the relay"
+    ),
+    "gap": _make_divergence_problem_kind(
+        "a server that would be the source has purged what the relay lacks"
+    ),
+    "errant": _make_divergence_problem_kind(
+        "a server that would be the source has errant transactions"
+    ),
+    "stray": _make_divergence_problem_kind("a promoted server lacks transactions of the relay"),
+    "abandoned": _make_divergence_problem_kind(
+        "a server has a transaction whose loss was accepted"
+    ),
+    "unproven": _make_divergence_problem_kind("a server refuses to show a transaction that it has"),
 }
 
-_START_REPLICA: Final = "on the replica: START REPLICA"
-_FEW_AWAY: Final = "it is attached, or the only one away, or at most half of the replicas are away"
-_REPLICAS: Final = {
+_START_REPLICA_ADVICE: Final = "on the replica: START REPLICA"
+_FEW_REPLICAS_AWAY_CONDITION: Final = (
+    "it is attached, or the only one away, or at most half of the replicas are away"
+)
+_REPLICA_PROBLEM_KINDS: Final = {
     "replica-away": ProblemKind(
         "degraded",
         Alert("KingbusReplicaAway", "10m"),
         "a replica is away: it was seen within `retain.replicas-for`, and no member lists it now",
-        _START_REPLICA,
+        _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
         "stopped, in error, or unable to reach the members",
         mild_if="it is the only one, or at most half of the replicas are away",
@@ -583,15 +613,15 @@ _REPLICAS: Final = {
         "degraded",
         Alert("KingbusReplicaCutOffSoon", "2m"),
         "a replica will be cut off within the hour",
-        _START_REPLICA,
+        _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
-        mild_if=_FEW_AWAY,
+        mild_if=_FEW_REPLICAS_AWAY_CONDITION,
     ),
     "replica-cut-off": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOff", "0s"),
         "a replica is cut off: a file that it needs is purged",
-        f"rebuild the replica: {seed_command()}",
+        f"rebuild the replica: {instance_seed_command()}",
         cause="the relay's files no longer reach back far enough",
         is_broken=True,
     ),
@@ -617,7 +647,7 @@ _REPLICAS: Final = {
         "degraded",
         None,
         "with `doctor --replica-user`: a replica applies nothing",
-        _START_REPLICA,
+        _START_REPLICA_ADVICE,
         "on the replica: `START REPLICA`",
         "its applier was stopped",
         is_broken=True,
@@ -641,7 +671,7 @@ _REPLICAS: Final = {
     ),
     "replicas-login": ProblemKind(
         "degraded",
-        _LOCKED_OUT,
+        _REPLICAS_LOCKED_OUT_ALERT,
         "a member refuses the login of replicas (error 1045)",
         "give the replicas the right password, or set the one that they have",
         "on each replica: `STOP REPLICA; CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = '...'; "
@@ -654,17 +684,18 @@ _REPLICAS: Final = {
     ),
     "replicas-refused": ProblemKind(
         "degraded",
-        _LOCKED_OUT,
+        _REPLICAS_LOCKED_OUT_ALERT,
         "in the last five minutes, a member had no room for more clients",
-        _MORE_FILES,
-        f"{_MORE_FILES}, or add members; `kingbus server status` shows who is attached",
+        _RAISE_FILE_LIMIT_ADVICE,
+        f"{_RAISE_FILE_LIMIT_ADVICE}, or add members; `kingbus "
+        "server status` shows who is attached",
         "a member takes as many clients as its limit of open files allows, and three quarters of "
         "them from one address",
         is_broken=True,
     ),
 }
 
-_ARCHIVE: Final = {
+_ARCHIVE_PROBLEM_KINDS: Final = {
     "archive-behind": ProblemKind(
         "warning",
         Alert("KingbusArchiveBehind", "5m"),
@@ -676,7 +707,7 @@ _ARCHIVE: Final = {
     ),
     "archive-clear": ProblemKind(
         "warning",
-        _ENCRYPTION,
+        _ARCHIVE_ENCRYPTION_ALERT,
         "the log is encrypted but the archive is not, or a member is too old to encrypt it",
         "set archive.encrypt.key-file on every member, and restart one at a time",
         "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in "
@@ -686,7 +717,7 @@ _ARCHIVE: Final = {
     ),
     "archive-key": ProblemKind(
         "warning",
-        _ENCRYPTION,
+        _ARCHIVE_ENCRYPTION_ALERT,
         "a member lacks a key of the archive, so it cannot use the files under that key",
         "copy the file in archive.encrypt.key-file from a member that has the key",
         "copy the file in archive.encrypt.key-file from a member that has the key: it is read "
@@ -695,7 +726,7 @@ _ARCHIVE: Final = {
     ),
     "archive-gap": ProblemKind(
         "warning",
-        _INCOMPLETE,
+        _ARCHIVE_INCOMPLETE_ALERT,
         "files are missing in the archive, and no registered backup is from after them",
         "make a new backup, and register it with kingbus backup note",
         "make a new backup, as older ones cannot be brought past the gap, and register it: "
@@ -712,7 +743,7 @@ _ARCHIVE: Final = {
     ),
     "archive-damaged": ProblemKind(
         "degraded",
-        _INCOMPLETE,
+        _ARCHIVE_INCOMPLETE_ALERT,
         "an entry of the archive is unreadable, or `archive verify` has found a damaged file",
         "move the named objects out of the archive, and a minute later run kingbus archive verify",
         "move the named objects out of the archive: files that the log still has are archived "
@@ -722,9 +753,15 @@ _ARCHIVE: Final = {
     ),
 }
 
-TABLE: Final = _MEMBERS | _MACHINES | _SOURCES | _REPLICAS | _ARCHIVE
+PROBLEM_KINDS_BY_CODE: Final = (
+    _MEMBER_PROBLEM_KINDS
+    | _MACHINE_PROBLEM_KINDS
+    | _SOURCE_PROBLEM_KINDS
+    | _REPLICA_PROBLEM_KINDS
+    | _ARCHIVE_PROBLEM_KINDS
+)
 
 
 def severity_of(problem: Problem) -> Severity:
     """Return the severity of a problem whose code this version knows."""
-    return "warning" if problem.is_mild else TABLE[problem.code].severity
+    return "warning" if problem.is_mild else PROBLEM_KINDS_BY_CODE[problem.code].severity

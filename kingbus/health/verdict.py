@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.api_types import ClusterMemberData
-from kingbus.health.checks.finding import Finding, by_problem
-from kingbus.health.quorum import NO_SPARE, Quorum
+from kingbus.health.checks.finding import Finding, merge_identical_problems
+from kingbus.health.quorum import NO_FAULT_TOLERANCE_TEXT, Quorum
 
 OK: Final = "OK"
 DEGRADED: Final = "DEGRADED"
@@ -31,7 +31,9 @@ class Verdict:
         return f"{self.status} {self.reason}"
 
 
-def verdict_of(members: Sequence[ClusterMemberData], findings: Sequence[Finding]) -> Verdict:
+def derive_cluster_verdict(
+    members: Sequence[ClusterMemberData], findings: Sequence[Finding]
+) -> Verdict:
     """Derive the cluster's verdict from the worst finding. The reason names the findings that are
     more than warnings.
     """
@@ -43,11 +45,11 @@ def verdict_of(members: Sequence[ClusterMemberData], findings: Sequence[Finding]
     # Without a leader, name only the worst findings, since the others are consequences or out of
     # date.
     named = faults if quorum.has_leader else worst
-    merged = by_problem(named)
+    merged = merge_identical_problems(named)
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
     # Several problems may leave the cluster without a spare voter. Say so only once, after the last
     # of them.
     causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]
     if causes:
-        reasons.insert(max(causes) + 1, NO_SPARE)
+        reasons.insert(max(causes) + 1, NO_FAULT_TOLERANCE_TEXT)
     return Verdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))

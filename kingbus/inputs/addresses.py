@@ -11,22 +11,22 @@ from dataclasses import dataclass
 from typing import Final, Self
 from urllib.parse import urlsplit
 
-from kingbus.inputs.values import UNEXPANDED, has_variable
+from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE, has_unexpanded_variable
 
-IMPOSSIBLE_HOST: Final = "no host can have this name"
+INVALID_HOST_MESSAGE: Final = "no host can have this name"
 """The message for a UnicodeError when connecting or listening. `socket` raises that error, not
 OSError, if it cannot encode a name such as `a..b` for the lookup.
 """
 
 SOURCE_PORT: Final = 3306
-LISTENER_PORT: Final = 3390
-METRICS_PORT: Final = 2728
+DEFAULT_LISTENER_PORT: Final = 3390
+DEFAULT_METRICS_PORT: Final = 2728
 
 _HOST_BYTES_MAX: Final = 253  # RFC 1035 limits a host name to this length.
 
 # This matches 0.0.0.0 in every form that inet_aton reads: one to four numbers, in decimal, octal or
 # hexadecimal.
-_ZERO_IPV4 = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
+_ZERO_IPV4_PATTERN = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
 
 
 def is_valid_host(host: str) -> bool:
@@ -43,10 +43,10 @@ def is_valid_host(host: str) -> bool:
 
 def check_host(host: str) -> None:
     """Check a host name that a user has entered. Raises ValueError if no host can have it."""
-    if has_variable(host) or re.search(r"\$|^%.*%$", host):
-        raise ValueError(UNEXPANDED)
+    if has_unexpanded_variable(host) or re.search(r"\$|^%.*%$", host):
+        raise ValueError(UNEXPANDED_VARIABLE_MESSAGE)
     if not is_valid_host(host) or re.search(r"""[<>"',;=?#\\]""", host):
-        raise ValueError(IMPOSSIBLE_HOST)
+        raise ValueError(INVALID_HOST_MESSAGE)
 
 
 def is_wildcard(host: str) -> bool:
@@ -56,7 +56,7 @@ def is_wildcard(host: str) -> bool:
     """
     # Convert full-width digits to plain digits, as resolvers do.
     host = unicodedata.normalize("NFKC", host)
-    if host == "*" or _ZERO_IPV4.fullmatch(host.rstrip(".")):
+    if host == "*" or _ZERO_IPV4_PATTERN.fullmatch(host.rstrip(".")):
         return True
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
@@ -94,8 +94,8 @@ class Address:
         With `listens`, `:PORT` means all addresses. Raises ValueError with the reason.
         """
         text = text.strip()
-        if has_variable(text):
-            raise ValueError(UNEXPANDED)
+        if has_unexpanded_variable(text):
+            raise ValueError(UNEXPANDED_VARIABLE_MESSAGE)
         if "@" in text or "://" in text:
             raise ValueError("must be HOST:PORT, without a scheme, a user or a password")
         if text.isdigit():
@@ -141,8 +141,8 @@ class Url:
 
         Raises ValueError with the reason.
         """
-        if has_variable(str(text)):
-            raise ValueError(UNEXPANDED)
+        if has_unexpanded_variable(str(text)):
+            raise ValueError(UNEXPANDED_VARIABLE_MESSAGE)
         try:
             parts = urlsplit(str(text).strip())
         except ValueError:

@@ -52,4 +52,4 @@ class NamePattern:
         return first.startswith(start) or (self.literal is None and start.startswith(first))
 
 
-ANY_NAME: Final = NamePattern(("", ""))
+ANY_NAME_PATTERN: Final = NamePattern(("", ""))

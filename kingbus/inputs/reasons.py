@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-_INVALID = {
+_MESSAGES_BY_ERROR_TYPE = {
     "missing": "is required",
     "extra_forbidden": "is not known",
     "value_error": "{error}",
@@ -26,7 +26,7 @@ _INVALID = {
     "too_short": "must have at least {min_length} entries",
     "too_long": "must have at most {max_length} entries",
 }
-_INVALID_TYPE = {
+_WRONG_TYPE_MESSAGES = {
     "bool": "must be true or false",
     "int": "must be a number, in digits and without a fraction",
     "float": "must be a number",
@@ -34,23 +34,23 @@ _INVALID_TYPE = {
     "list": "must be a list",
     "tuple": "must be a list",
 }
-_CAUSES_MAX = 16
-_INTERNALS = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:\d+\)")
+_EXCEPTION_CHAIN_MAX = 16
+_LIBRARY_NOISE_PATTERN = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:\d+\)")
 
 
-def invalid_value(detail: Mapping[str, Any]) -> str:
+def describe_invalid_value(detail: Mapping[str, Any]) -> str:
     """Word a pydantic error so that it can follow the value's name: `must be at least 1`."""
     kind, context = str(detail["type"]), detail.get("ctx", {})
     if context.get("min_length") == 1:
         return "must not be empty"
-    if kind in _INVALID:
-        return _INVALID[kind].format_map(context)
-    return _INVALID_TYPE.get(kind.partition("_")[0], "is not valid")
+    if kind in _MESSAGES_BY_ERROR_TYPE:
+        return _MESSAGES_BY_ERROR_TYPE[kind].format_map(context)
+    return _WRONG_TYPE_MESSAGES.get(kind.partition("_")[0], "is not valid")
 
 
-def connection_failure(error: BaseException) -> str:
+def describe_connection_failure(error: BaseException) -> str:
     """Describe why a connection failed, from the system error that a library has wrapped."""
-    causes = list(_causes(error))
+    causes = list(_exception_chain(error))
     for cause in causes:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return f"its certificate is not valid: {cause.verify_message}"
@@ -66,14 +66,14 @@ def connection_failure(error: BaseException) -> str:
     return "the connection failed or was closed"
 
 
-def driver_message(error: Exception) -> str:
+def pymysql_error_text(error: Exception) -> str:
     """Return the text of a PyMySQL error: the server's message, or why the connection was lost."""
-    return _INTERNALS.sub("", str(error.args[1]) if len(error.args) > 1 else str(error))
+    return _LIBRARY_NOISE_PATTERN.sub("", str(error.args[1]) if len(error.args) > 1 else str(error))
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
+def _exception_chain(error: BaseException) -> Iterator[BaseException]:
     cause: BaseException | None = error
-    for _ in range(_CAUSES_MAX):
+    for _ in range(_EXCEPTION_CHAIN_MAX):
         if cause is None:
             return
         yield cause

@@ -9,28 +9,30 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
-from kingbus.inputs.name_patterns import ANY_NAME, NamePattern
-from kingbus.texts import is_text, plain
+from kingbus.inputs.name_patterns import ANY_NAME_PATTERN, NamePattern
+from kingbus.texts import escape_and_truncate, is_valid_utf8
 
-PATTERNS_MAX: Final = 1000
+TABLE_PATTERNS_MAX: Final = 1000
 NAME_CHARACTERS_MAX: Final = 64
-_REMEMBERED_MAX: Final = 4096
+_CACHED_MATCHES_MAX: Final = 4096
 
-_LITERAL: Final = r"`(?:[^`\0]|``)++` | (?:[\w$-]|[^\0-\x9f\s])++"
-_PART: Final = re.compile(rf"\*++ | {_LITERAL}", re.VERBOSE)
-_NAME: Final = rf"(?:{_PART.pattern})++"
-_PATTERN: Final = re.compile(rf"(!?) \s*+ ({_NAME}) \s*+\.\s*+ ({_NAME})", re.VERBOSE)
-_QUOTED: Final = re.compile(r"`[^`]*+`")
-_ITEM: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
-_WORKING_COPY: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
-_BOOKKEEPING: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
+_LITERAL_NAME_REGEX: Final = r"`(?:[^`\0]|``)++` | (?:[\w$-]|[^\0-\x9f\s])++"
+_NAME_PART_REGEX: Final = re.compile(rf"\*++ | {_LITERAL_NAME_REGEX}", re.VERBOSE)
+_NAME_REGEX: Final = rf"(?:{_NAME_PART_REGEX.pattern})++"
+_TABLE_PATTERN_REGEX: Final = re.compile(
+    rf"(!?) \s*+ ({_NAME_REGEX}) \s*+\.\s*+ ({_NAME_REGEX})", re.VERBOSE
+)
+_BACKTICKED_NAME_REGEX: Final = re.compile(r"`[^`]*+`")
+_LIST_ITEM_REGEX: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
+_OSC_COPY_NAME_REGEX: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
+_GHOST_HELPER_TABLE_REGEX: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
 """Matches the names of gh-ost's changelog and checkpoint tables. A checkpoint contains values of
 the original table's key.
 """
-_CUT_SUFFIX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
-_TIMESTAMP: Final = re.compile(r"_20\d{12}\Z")
+_TRUNCATED_SUFFIX_REGEX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
+_TIMESTAMP_SUFFIX_REGEX: Final = re.compile(r"_20\d{12}\Z")
 
-_Key = tuple[str, str | None]
+_DatabaseAndTable = tuple[str, str | None]
 """A database name and a table name. A table name of None stands for all tables of the database."""
 
 
@@ -43,11 +45,11 @@ class Pattern:
     table: NamePattern
 
     @property
-    def key(self) -> _Key | None:
+    def key(self) -> _DatabaseAndTable | None:
         """The database and table name of a `DB.TABLE` pattern, with None as the table for `DB.*`.
         None for a pattern with any other wildcard.
         """
-        is_plain = self.table.literal is not None or self.table == ANY_NAME
+        is_plain = self.table.literal is not None or self.table == ANY_NAME_PATTERN
         db = self.db.literal
         return (db, self.table.literal) if db is not None and is_plain else None
 
@@ -60,7 +62,7 @@ class _PatternIndex:
 
     def __init__(self, patterns: Iterable[Pattern]) -> None:
         self.patterns = tuple({(each.db, each.table): each for each in patterns}.values())
-        self._plain: dict[_Key, Pattern] = {}
+        self._plain: dict[_DatabaseAndTable, Pattern] = {}
         self._by_db: dict[str | None, list[Pattern]] = {}
         for pattern in self.patterns:
             if key := pattern.key:
@@ -78,10 +80,10 @@ class _PatternIndex:
             found.append(self._plain[db, None])
         return found
 
-    def of_database(self, db: str) -> Iterator[Pattern]:
+    def patterns_for_database(self, db: str) -> Iterator[Pattern]:
         return (pattern for pattern in self.patterns if pattern.db.matches(db))
 
-    def matching_original(self, db: str, table: str) -> list[Pattern]:
+    def patterns_for_original_table(self, db: str, table: str) -> list[Pattern]:
         """Return the patterns that match the original table, if `table` is a copy made by gh-ost or
         pt-online-schema-change.
         """
@@ -104,22 +106,26 @@ class _PatternIndex:
         the pattern spells out the leading underscore.
         """
         found = self.matching(db, table)
-        if found and (is_working_copy(table) or _BOOKKEEPING.fullmatch(table)):
-            return [each for each in found if each.table.pieces[0] or each.table == ANY_NAME]
+        if found and (is_schema_change_copy(table) or _GHOST_HELPER_TABLE_REGEX.fullmatch(table)):
+            return [
+                each for each in found if each.table.pieces[0] or each.table == ANY_NAME_PATTERN
+            ]
         return found
 
-    def excluding(self, db: str, table: str) -> list[Pattern]:
+    def patterns_excluding(self, db: str, table: str) -> list[Pattern]:
         """Return the patterns that match the table, or its original if the table may be a copy made
         by an online schema change.
         """
         if not self.patterns:
             return []
-        found = self.matching(db, table) + self.matching_original(db, table)
-        if bookkeeping := _BOOKKEEPING.fullmatch(table):
+        found = self.matching(db, table) + self.patterns_for_original_table(db, table)
+        if bookkeeping := _GHOST_HELPER_TABLE_REGEX.fullmatch(table):
             found += self.matching(db, bookkeeping[1])
         if starts := _starts_of_long_originals(table):
             found += (
-                it for it in self.of_database(db) if any(map(it.table.may_begin_with, starts))
+                it
+                for it in self.patterns_for_database(db)
+                if any(map(it.table.may_begin_with, starts))
             )
         return found
 
@@ -152,7 +158,7 @@ class TablePatterns:
         """Parse a list of patterns that are separated by commas."""
         if text.startswith(","):
             raise ValueError(_syntax_error_text(""))
-        return cls.of(_ITEM.findall(text) if text.strip() else (), ignore_case)
+        return cls.of(_LIST_ITEM_REGEX.findall(text) if text.strip() else (), ignore_case)
 
     @classmethod
     def of(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
@@ -160,11 +166,11 @@ class TablePatterns:
 
         `ignore_case` is for a source with `lower_case_table_names`.
         """
-        found = {each.text: each for each in (_parse_one(text.strip()) for text in texts)}
+        found = {each.text: each for each in (_parse_table_pattern(text.strip()) for text in texts)}
         if not found:
             raise ValueError("must name at least one table, as DB.TABLE or DB.*")
-        if len(found) > PATTERNS_MAX:
-            raise ValueError(f"must have at most {PATTERNS_MAX} patterns")
+        if len(found) > TABLE_PATTERNS_MAX:
+            raise ValueError(f"must have at most {TABLE_PATTERNS_MAX} patterns")
         included = [each for text, each in found.items() if not text.startswith("!")]
         excluded = [each for text, each in found.items() if text.startswith("!")]
         if not included:
@@ -197,14 +203,14 @@ class TablePatterns:
         return self._excluded.patterns
 
     @property
-    def names(self) -> list[_Key]:
+    def names(self) -> list[_DatabaseAndTable]:
         """The names in the patterns of the forms `DB.TABLE` and `DB.*`; None is for all tables.
 
         These describe the whole list only if `has_wildcards_or_exclusions` is false for it.
         """
         return [key for pattern in self.inclusions if (key := pattern.key)]
 
-    def pattern_of(self, db: str, table: str) -> str:
+    def most_specific_pattern(self, db: str, table: str) -> str:
         """Return the most specific pattern that includes this table, or "" if it is not
         included.
         """
@@ -217,31 +223,35 @@ class TablePatterns:
         The copy replaces the table in the end, so a reader needs the copy's rows too. For the same
         reason, the copy of an excluded table never matches.
         """
-        return (self._verdicts.get((db, table)) or self._judge(db, table))[0]
+        return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[0]
 
     def excludes(self, db: str, table: str) -> bool:
         """Return whether a pattern with `!` matches the table, or the table that it is a copy
         of.
         """
-        return bool(self._excluded.excluding(self._fold_case(db), self._fold_case(table)))
+        return bool(self._excluded.patterns_excluding(self._fold_case(db), self._fold_case(table)))
 
-    def cannot_add(self, db: str, table: str) -> bool:
+    def is_blocked_by_exclusion(self, db: str, table: str) -> bool:
         """Return whether adding the table to the list would have no effect, because a `!` pattern
         excludes it, even in another letter case.
         """
-        slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
+        slips = self._unquoted_excluded.patterns_excluding(db.lower(), table.lower())
         return bool(slips) or self.excludes(db, table)
 
-    def has_any_of(self, db: str) -> bool:
+    def may_match_in_database(self, db: str) -> bool:
         """Return whether a table of this database can be in the list, now or in the future."""
         db = self._fold_case(db)
         excluded = [
-            *self._excluded.of_database(db),
-            *(it for it in self._unquoted_excluded.of_database(db.lower()) if it.table == ANY_NAME),
+            *self._excluded.patterns_for_database(db),
+            *(
+                it
+                for it in self._unquoted_excluded.patterns_for_database(db.lower())
+                if it.table == ANY_NAME_PATTERN
+            ),
         ]
         return any(
             not any(exclusion.table.covers(pattern.table) for exclusion in excluded)
-            for pattern in self._included.of_database(db)
+            for pattern in self._included.patterns_for_database(db)
         )
 
     def names_database(self, db: str) -> bool:
@@ -251,17 +261,19 @@ class TablePatterns:
 
     def case_error(self, db: str, table: str) -> str:
         """Return an error message if a pattern misses this table only by its case, or else ""."""
-        return (self._verdicts.get((db, table)) or self._judge(db, table))[1]
+        return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[1]
 
     def unmatched(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
         """Return the patterns without `!` that bring none of these tables into the list."""
-        return self._unused(self._included, (it for it in tables if not self.excludes(*it)))
+        return self._patterns_without_match(
+            self._included, (it for it in tables if not self.excludes(*it))
+        )
 
     def unmatched_exclusions(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
         """Return the patterns with `!` that match none of these tables."""
-        return self._unused(self._excluded, tables)
+        return self._patterns_without_match(self._excluded, tables)
 
-    def widened(self, more: Sequence[str]) -> list[str]:
+    def patterns_extended_by(self, more: Sequence[str]) -> list[str]:
         """Return this list's patterns with the single-table patterns `more` added.
 
         An exclusion always wins, so the exclusions of the added tables are left out.
@@ -270,16 +282,22 @@ class TablePatterns:
             (exclusion.db, exclusion.table)
             for text in (more if self.exclusions else ())
             for db, table in TablePatterns.of([text], self.ignore_case).names
-            for exclusion in self._excluded.excluding(db, table or "")
+            for exclusion in self._excluded.patterns_excluding(db, table or "")
         }
 
         def is_lifted(text: str) -> bool:
-            pattern = _parse_one(text).lower() if self.ignore_case else _parse_one(text)
+            pattern = (
+                _parse_table_pattern(text).lower()
+                if self.ignore_case
+                else _parse_table_pattern(text)
+            )
             return text.startswith("!") and (pattern.db, pattern.table) in lifted
 
         return list(dict.fromkeys([*(it for it in self.texts if not is_lifted(it)), *more]))
 
-    def _unused(self, index: _PatternIndex, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    def _patterns_without_match(
+        self, index: _PatternIndex, tables: Iterable[tuple[str, str]]
+    ) -> tuple[str, ...]:
         left = dict.fromkeys(pattern.text for pattern in index.patterns)
         for db, table in tables:
             if not left:
@@ -288,7 +306,7 @@ class TablePatterns:
                 left.pop(pattern.text, None)
         return tuple(left)
 
-    def _judge(self, db: str, table: str) -> tuple[bool, str]:
+    def _match_and_cache(self, db: str, table: str) -> tuple[bool, str]:
         """Decide whether the table is in the list, and whether a pattern misses it only by letter
         case. Cache and return both results.
         """
@@ -296,16 +314,16 @@ class TablePatterns:
         if self.excludes(db, table):
             is_listed, slips = False, []
         elif included.including(*names) or (
-            is_working_copy(table) and included.matching_original(*names)
+            is_schema_change_copy(table) and included.patterns_for_original_table(*names)
         ):
             # An exclusion that was typed in the wrong case must not expose its table.
-            slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
+            slips = self._unquoted_excluded.patterns_excluding(db.lower(), table.lower())
             is_listed = not slips
         else:
             is_listed, slips = False, self._unquoted_included.including(db.lower(), table.lower())
-        if len(self._verdicts) >= _REMEMBERED_MAX:
+        if len(self._verdicts) >= _CACHED_MATCHES_MAX:
             self._verdicts.clear()
-        verdict = is_listed, _wrong_case(slips[0], db, table) if slips else ""
+        verdict = is_listed, _wrong_case_message(slips[0], db, table) if slips else ""
         self._verdicts[db, table] = verdict
         return verdict
 
@@ -318,11 +336,11 @@ def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:
 
     Releases before 0.5.0 know only those two forms.
     """
-    unquoted = (_QUOTED.sub("q", text) for text in texts)
+    unquoted = (_BACKTICKED_NAME_REGEX.sub("q", text) for text in texts)
     return any(text.startswith("!") or "*" in text.removesuffix(".*") for text in unquoted)
 
 
-def pattern_for(db: str, table: str) -> str:
+def exact_table_pattern(db: str, table: str) -> str:
     """Return the pattern that matches only this table, with backticks where needed."""
     return ".".join(
         name if re.fullmatch(r"[\w$-]+", name) else f"`{name.replace('`', '``')}`"
@@ -330,22 +348,23 @@ def pattern_for(db: str, table: str) -> str:
     )
 
 
-def is_working_copy(table: str) -> bool:
+def is_schema_change_copy(table: str) -> bool:
     """Return whether gh-ost or pt-online-schema-change would give a table's copy this name."""
     return bool(_original_table_names(table))
 
 
-def _wrong_case(pattern: Pattern, db: str, table: str) -> str:
-    seen = f"{db}.*" if pattern.table == ANY_NAME else f"{db}.{table}"
+def _wrong_case_message(pattern: Pattern, db: str, table: str) -> str:
+    seen = f"{db}.*" if pattern.table == ANY_NAME_PATTERN else f"{db}.{table}"
     return (
-        f"--tables has {plain(pattern.text)}, but the source has {plain(seen)}, which differs in "
+        f"--tables has {escape_and_truncate(pattern.text)}, but the source "
+        f"has {escape_and_truncate(seen)}, which differs in "
         "case: correct the pattern, or put its names in backticks if both exist"
     )
 
 
 def _original_table_names(table: str) -> list[str]:
     """Return the tables whose copy gh-ost or pt-online-schema-change would give this name."""
-    found = _WORKING_COPY.fullmatch(table)
+    found = _OSC_COPY_NAME_REGEX.fullmatch(table)
     if not found:
         return []
     prefix, name, suffix = found.groups()
@@ -354,7 +373,7 @@ def _original_table_names(table: str) -> list[str]:
     if suffix in {"new", "old"}:
         return [prefix[:count] + name for count in range(len(prefix))]
     name = prefix[1:] + name
-    return [name, _TIMESTAMP.sub("", name)] if suffix == "del" else [name]
+    return [name, _TIMESTAMP_SUFFIX_REGEX.sub("", name)] if suffix == "del" else [name]
 
 
 def _starts_of_long_originals(table: str) -> list[str]:
@@ -368,15 +387,15 @@ def _starts_of_long_originals(table: str) -> list[str]:
         return []
     if originals := _original_table_names(table):
         return originals
-    if bookkeeping := _BOOKKEEPING.fullmatch(table):
+    if bookkeeping := _GHOST_HELPER_TABLE_REGEX.fullmatch(table):
         return [bookkeeping[1]]
-    name = _CUT_SUFFIX.sub("", table)
+    name = _TRUNCATED_SUFFIX_REGEX.sub("", table)
     return [name[count:] for count in range(1, len(name) - len(name.lstrip("_")) + 1)]
 
 
-def _parse_one(text: str) -> Pattern:
-    found = _PATTERN.fullmatch(text)
-    if not found or not is_text(text):
+def _parse_table_pattern(text: str) -> Pattern:
+    found = _TABLE_PATTERN_REGEX.fullmatch(text)
+    if not found or not is_valid_utf8(text):
         raise ValueError(_syntax_error_text(text))
     sign, db, table = found.groups()
     return Pattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
@@ -384,7 +403,7 @@ def _parse_one(text: str) -> Pattern:
 
 def _parse_name(name: str, text: str) -> NamePattern:
     """Read the database's or the table's part of the pattern `text`."""
-    parts, pieces = _PART.findall(name), [""]
+    parts, pieces = _NAME_PART_REGEX.findall(name), [""]
     for part in parts:
         if part.startswith("*"):
             pieces.append("")
@@ -394,7 +413,8 @@ def _parse_name(name: str, text: str) -> NamePattern:
         raise ValueError(_syntax_error_text(text))
     if sum(map(len, pieces)) > NAME_CHARACTERS_MAX:
         raise ValueError(
-            f"has '{plain(text, 140)}': a name has at most {NAME_CHARACTERS_MAX} characters"
+            f"has '{escape_and_truncate(text, 140)}': a name has "
+            f"at most {NAME_CHARACTERS_MAX} characters"
         )
     return NamePattern(tuple(pieces))
 
@@ -408,8 +428,8 @@ def _syntax_error_text(text: str) -> str:
         advice = "% is not a wildcard here; write * for any characters of a name"
     elif "." not in text:
         advice = "write DB.TABLE, or DB.* for all tables of a database"
-    elif "!" in _QUOTED.sub("q", text)[1:]:
+    elif "!" in _BACKTICKED_NAME_REGEX.sub("q", text)[1:]:
         advice = "! excludes only at the beginning of a pattern; put a name with ! in backticks"
     else:
         advice = "write DB.TABLE or DB.*, with commas between them and unusual names in backticks"
-    return f"has '{plain(text, 140)}': {advice}"
+    return f"has '{escape_and_truncate(text, 140)}': {advice}"

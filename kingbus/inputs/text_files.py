@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kingbus.errors import KingbusError
 
-_ENCODINGS = (
+_ENCODINGS_BY_BOM = (
     # Test for UTF-32 first, because its byte order mark begins with that of UTF-16.
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -34,7 +34,7 @@ def read_text(path: Path, bytes_max: int) -> str:
         raise TextFileError("no file can have this name") from None
     if len(raw) > bytes_max:
         raise TextFileError(f"is larger than {bytes_max} bytes; is it the right file?")
-    encoding = next((name for mark, name in _ENCODINGS if raw.startswith(mark)), "utf-8")
+    encoding = next((name for mark, name in _ENCODINGS_BY_BOM if raw.startswith(mark)), "utf-8")
     try:
         text = raw.decode(encoding)
     except UnicodeDecodeError:

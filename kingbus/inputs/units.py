@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 
 from kingbus.inputs.values import parse_integer
 
-_NUMBER = r"[0-9][0-9_]*(?:\.[0-9]*)?|\.[0-9]+"
-_BARE = re.compile(rf"\+?(?:{_NUMBER})(?:[eE][+-]?[0-9]+)?")
-_DURATION = re.compile(rf"({_NUMBER})\s*([A-Za-z]+)\s*")
-_SECONDS = {
+_NUMBER_REGEX = r"[0-9][0-9_]*(?:\.[0-9]*)?|\.[0-9]+"
+_UNITLESS_NUMBER_REGEX = re.compile(rf"\+?(?:{_NUMBER_REGEX})(?:[eE][+-]?[0-9]+)?")
+_DURATION_PART_REGEX = re.compile(rf"({_NUMBER_REGEX})\s*([A-Za-z]+)\s*")
+_SECONDS_PER_UNIT = {
     name: seconds
     for seconds, names in (
         (0.001, "ms msec msecs millisecond milliseconds"),
@@ -21,13 +21,13 @@ _SECONDS = {
     )
     for name in names.split()
 }
-_SIZE = re.compile(rf"({_NUMBER})\s*([KMGT]?)i?(?:B|bytes?)?", re.IGNORECASE)
-_NO_DURATION = "not a duration; write it like 100ms, 30s, 1h30m or 7d"
-_NO_SIZE = "not a size; write it like 500MB or 20GB"
-_POWER = {"": 0, "K": 1, "M": 2, "G": 3, "T": 4}
+_SIZE_REGEX = re.compile(rf"({_NUMBER_REGEX})\s*([KMGT]?)i?(?:B|bytes?)?", re.IGNORECASE)
+_INVALID_DURATION_MESSAGE = "not a duration; write it like 100ms, 30s, 1h30m or 7d"
+_INVALID_SIZE_MESSAGE = "not a size; write it like 500MB or 20GB"
+_SIZE_UNIT_EXPONENTS = {"": 0, "K": 1, "M": 2, "G": 3, "T": 4}
 DURATION_SECONDS_MAX = 365_000 * 86400.0
 """The longest accepted duration, a thousand years. Larger values overflow in sums and clocks."""
-_FIRST_SECOND, _LAST_SECOND = -62135596800.0, 253402300799.0
+_TIMESTAMP_MIN, _TIMESTAMP_MAX = -62135596800.0, 253402300799.0
 """The timestamps of the start of year 1 and the end of year 9999, the range of a datetime."""
 
 
@@ -37,20 +37,20 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
     A bare number is in seconds. With `needs_unit` it is refused, for settings where people would
     mean milliseconds or days.
     """
-    text = _text(value)
-    if _BARE.fullmatch(text):
+    text = _scalar_to_text(value)
+    if _UNITLESS_NUMBER_REGEX.fullmatch(text):
         if needs_unit:
             raise ValueError("needs a unit; write it like 100ms, 30s, 1h30m or 7d")
-        total = _number(text)
+        total = _parse_number(text)
     else:
         total, end = 0.0, 0
         while end < len(text) or not end:
-            part = _DURATION.match(text, end)
-            if part is None or part[2].lower() not in _SECONDS:
-                raise ValueError(_NO_DURATION)
+            part = _DURATION_PART_REGEX.match(text, end)
+            if part is None or part[2].lower() not in _SECONDS_PER_UNIT:
+                raise ValueError(_INVALID_DURATION_MESSAGE)
             if part[2] == "M":
                 raise ValueError("M could be minutes or months; write min, or days such as 30d")
-            total += _number(part[1]) * _SECONDS[part[2].lower()]
+            total += _parse_number(part[1]) * _SECONDS_PER_UNIT[part[2].lower()]
             end = part.end()
     if total > DURATION_SECONDS_MAX:
         raise ValueError("must be at most 365000d")
@@ -65,11 +65,11 @@ def parse_seconds(value: object) -> int:
     return int(seconds)
 
 
-def _text(value: object) -> str:
+def _scalar_to_text(value: object) -> str:
     return str(value).strip() if isinstance(value, (str, int, float)) else ""
 
 
-def _number(text: str) -> float:
+def _parse_number(text: str) -> float:
     return float(text.replace("_", ""))
 
 
@@ -88,23 +88,23 @@ def parse_size(value: object, *, bare_unit: int = 1) -> int:
     """
     if isinstance(value, int) and not isinstance(value, bool):
         return value * bare_unit
-    text = _text(value)
-    if _BARE.fullmatch(text):
-        size = _number(text) * bare_unit
-    elif match := _SIZE.fullmatch(text):
-        size = _number(match[1]) * 1024 ** _POWER[match[2].upper()]
+    text = _scalar_to_text(value)
+    if _UNITLESS_NUMBER_REGEX.fullmatch(text):
+        size = _parse_number(text) * bare_unit
+    elif match := _SIZE_REGEX.fullmatch(text):
+        size = _parse_number(match[1]) * 1024 ** _SIZE_UNIT_EXPONENTS[match[2].upper()]
     elif text.startswith("0x"):
         return parse_integer(text) * bare_unit
     else:
-        raise ValueError(_NO_SIZE)
+        raise ValueError(_INVALID_SIZE_MESSAGE)
     if not math.isfinite(size):
-        raise ValueError(_NO_SIZE)
+        raise ValueError(_INVALID_SIZE_MESSAGE)
     return int(size)
 
 
 def format_size(size: float) -> str:
     """Format a size for people, such as `1.5GB`. `parse_size` reads it back, rounded."""
-    for letter, power in reversed(_POWER.items()):
+    for letter, power in reversed(_SIZE_UNIT_EXPONENTS.items()):
         if size >= 1024**power:
             return f"{size / 1024**power:.1f}".removesuffix(".0") + f"{letter}B"
     return "0B"
@@ -121,4 +121,4 @@ def parse_time(text: str) -> float:
         raise ValueError("not a time; write it like 2026-11-21 16:00:00 (UTC)") from None
     seconds = (found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp()
     # Clamp the result to the years 1 to 9999, because a time zone offset can lead beyond them.
-    return min(max(seconds, _FIRST_SECOND), _LAST_SECOND)
+    return min(max(seconds, _TIMESTAMP_MIN), _TIMESTAMP_MAX)

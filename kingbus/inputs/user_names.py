@@ -8,12 +8,14 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-HAS_PASSWORD: Final = "takes only a name, not NAME:PASSWORD: give the password separately"
+PASSWORD_IN_NAME_MESSAGE: Final = (
+    "takes only a name, not NAME:PASSWORD: give the password separately"
+)
 """The error message for a user name that was typed as NAME:PASSWORD. It is worded to follow the
 name of the option or field.
 """
 
-_AT_IPV6: Final = re.compile(
+_USER_AT_IPV6_REGEX: Final = re.compile(
     r"""[^:]*@['"`]?[0-9a-f%_]*(:[0-9a-f%_.]*){2,7}(/\d+)?['"`]?""", re.IGNORECASE
 )
 
@@ -26,18 +28,18 @@ def has_password(name: str, password: str | None) -> bool:
     return ":" in name and (not password or name.endswith(f":{password}"))
 
 
-def masked(name: str) -> str:
+def mask_password_in_name(name: str) -> str:
     """Return NAME or NAME@HOST with stars in place of any part that may be a password."""
-    if ":" not in name or _AT_IPV6.fullmatch(name):
+    if ":" not in name or _USER_AT_IPV6_REGEX.fullmatch(name):
         return name
     return f"{name.partition(':')[0]}:***"
 
 
-def masked_in(text: str, names: Iterable[str]) -> str:
+def mask_passwords_in_text(text: str, names: Iterable[str]) -> str:
     """Hide the passwords of user names typed as NAME:PASSWORD wherever those names occur in `text`,
     because error messages repeat them.
     """
     for name in names:
-        if masked(name) != name and not name.endswith(":"):
-            text = text.replace(name, masked(name))
+        if mask_password_in_name(name) != name and not name.endswith(":"):
+            text = text.replace(name, mask_password_in_name(name))
     return text

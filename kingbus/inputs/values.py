@@ -10,30 +10,32 @@ from typing import Final
 
 SOURCE_TLS_MODES: Final = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
 SOURCE_MODES: Final = ("gtid", "position")
-UNEXPANDED: Final = "has a variable that was not expanded: kingbus substitutes none"
+UNEXPANDED_VARIABLE_MESSAGE: Final = (
+    "has a variable that was not expanded: kingbus substitutes none"
+)
 
-_TRUE = frozenset({"true", "yes", "on", "1", "y", "t"})
-_FALSE = frozenset({"false", "no", "off", "0", "n", "f"})
-_OFF = frozenset({"off", "no", "false", "none", "never", "disabled"})
-_SYNONYMS = {"warning": "warn", "critical": "fatal", "verify-full": "verify-identity"}
-_DECIMAL = re.compile(r"([+-]?[0-9][0-9_]{0,500})(\.0*)?")
-_HEXADECIMAL = re.compile(r"0x[0-9a-f]{1,32}", re.IGNORECASE)
-_VARIABLE = re.compile(r"\$\{|\{\{.*\}\}")
+_TRUE_SPELLINGS = frozenset({"true", "yes", "on", "1", "y", "t"})
+_FALSE_SPELLINGS = frozenset({"false", "no", "off", "0", "n", "f"})
+_OFF_SPELLINGS = frozenset({"off", "no", "false", "none", "never", "disabled"})
+_CHOICE_SYNONYMS = {"warning": "warn", "critical": "fatal", "verify-full": "verify-identity"}
+_DECIMAL_REGEX = re.compile(r"([+-]?[0-9][0-9_]{0,500})(\.0*)?")
+_HEXADECIMAL_REGEX = re.compile(r"0x[0-9a-f]{1,32}", re.IGNORECASE)
+_TEMPLATE_VARIABLE_REGEX = re.compile(r"\$\{|\{\{.*\}\}")
 # Matches text that may hold a password: USER:PASSWORD@HOST, password=..., a URL's query, or a colon
 # that no port number follows.
-_CREDENTIALS = re.compile(
+_POSSIBLE_PASSWORD_REGEX = re.compile(
     r"@|(pass|pwd|secret|token)\w{0,20}\s*[=:]|\?\w+=|:(?!//|[0-9]{1,5}([/,\s]|$)|$)",
     re.IGNORECASE,
 )
-_IPV6 = re.compile(r"\[[0-9A-Fa-f:.]{2,45}\]")
+_BRACKETED_IPV6_REGEX = re.compile(r"\[[0-9A-Fa-f:.]{2,45}\]")
 
 
 def parse_integer(value: object, *, least: int | None = None, most: int | None = None) -> int:
     """Parse a whole number. Leading zeros do not make it octal, but `0x` makes it hexadecimal."""
     text = str(value).strip() if isinstance(value, (str, int, float)) else ""
-    if found := _DECIMAL.fullmatch(text):
+    if found := _DECIMAL_REGEX.fullmatch(text):
         number = int(found[1].replace("_", ""))
-    elif _HEXADECIMAL.fullmatch(text):
+    elif _HEXADECIMAL_REGEX.fullmatch(text):
         number = int(text, 16)
     else:
         raise ValueError("must be a number, in digits and without a fraction")
@@ -47,14 +49,14 @@ def parse_integer(value: object, *, least: int | None = None, most: int | None =
 def parse_boolean(value: object) -> bool:
     """Parse `true`, `yes`, `on` or `1`, or their opposites, in any case."""
     word = _normalize_word(value)
-    if word not in _TRUE | _FALSE:
+    if word not in _TRUE_SPELLINGS | _FALSE_SPELLINGS:
         raise ValueError("must be true or false")
-    return word in _TRUE
+    return word in _TRUE_SPELLINGS
 
 
 def is_off(value: object) -> bool:
     """Return whether a value is `off` or a synonym, for settings that can be switched off."""
-    return _normalize_word(value) in _OFF
+    return _normalize_word(value) in _OFF_SPELLINGS
 
 
 def parse_choice(value: object, choices: Sequence[str]) -> str:
@@ -65,7 +67,7 @@ def parse_choice(value: object, choices: Sequence[str]) -> str:
     """
     word = _normalize_word(value)
     for choice in choices if word is not None else ():
-        if _normalize_word(choice) in {word, _SYNONYMS.get(word or "", word)}:
+        if _normalize_word(choice) in {word, _CHOICE_SYNONYMS.get(word or "", word)}:
             return choice
         if is_off(choice) and is_off(word):
             return choice
@@ -82,17 +84,17 @@ def parse_list(value: object) -> list[str]:
     return [part for part in parts if part]
 
 
-def has_variable(text: str) -> bool:
+def has_unexpanded_variable(text: str) -> bool:
     """Return whether the text has a variable that a shell or template engine did not expand."""
-    return _VARIABLE.search(text[:4096]) is not None
+    return _TEMPLATE_VARIABLE_REGEX.search(text[:4096]) is not None
 
 
 def may_hold_password(text: str) -> bool:
     """Return whether a refused value may contain a password, and so must not be shown."""
-    return _CREDENTIALS.search(_IPV6.sub("host", text)) is not None
+    return _POSSIBLE_PASSWORD_REGEX.search(_BRACKETED_IPV6_REGEX.sub("host", text)) is not None
 
 
-def quoted(text: str) -> str:
+def quote_unless_password(text: str) -> str:
     """Quote a refused value for a message, or return "the value" if it may hold a password."""
     return "the value" if may_hold_password(text) else repr(text)
 

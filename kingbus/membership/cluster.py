@@ -1,9 +1,9 @@
 """The membership of a cluster, and what each change does to it.
 
 A `Cluster` is a value. `apply` makes the next one from nothing but the old one, the index and the
-change, so every node gets the same result. `check_health` follows etcd's strict reconfiguration
-check: before the leader proposes a change, a majority must be up. This module must not depend on
-sockets, or on how a change is agreed on.
+change, so every node gets the same result. `check_health` follows etcd's strict
+reconfiguration check: before the leader proposes a change, a majority must be up. This module must
+not depend on sockets, or on how a change is agreed on.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -25,7 +25,7 @@ from kingbus.membership.errors import (
 )
 from kingbus.membership.member import (
     Member,
-    check_name,
+    check_member_name,
     derive_cluster_id,
     derive_member_id,
     normalize_url,
@@ -189,7 +189,7 @@ class Cluster:
         if self.is_joint:
             raise JointConfigurationError("another member is being replaced")
         if change.kind is ChangeKind.ADD:
-            self._check_new(member)
+            self._check_new_member(member)
             return
         if change.kind is ChangeKind.REPLACE:
             self._check_replacement(member, self.require(change.replaced))
@@ -202,19 +202,19 @@ class Cluster:
             if not known.learner:
                 raise NotALearnerError(f"{known.name} is a voter already")
         elif change.kind is ChangeKind.UPDATE:
-            self._check_urls(member)
+            self._check_peer_urls(member)
 
     def _check_replacement(self, member: Member, replaced: Member) -> None:
         if replaced.learner:
             raise NotAVoterError(f"{replaced.name} is a learner")
         known = self.get(member.id)
         if known is None:
-            self._check_new(member)
+            self._check_new_member(member)
         elif not known.learner:
             raise NotALearnerError(f"{known.name} is a voter already")
 
-    def _check_new(self, member: Member) -> None:
-        check_name(member.name)
+    def _check_new_member(self, member: Member) -> None:
+        check_member_name(member.name)
         if member.id in self.removed:
             raise RemovedMemberError(f"id {member.id:x} was removed and never comes back")
         if member.id in self:
@@ -223,9 +223,9 @@ class Cluster:
             raise DuplicateMemberError(f"a member named {member.name} exists already")
         if len(self) >= MEMBERS_MAX:
             raise MembershipError(f"a cluster has at most {MEMBERS_MAX} members")
-        self._check_urls(member)
+        self._check_peer_urls(member)
 
-    def _check_urls(self, member: Member) -> None:
+    def _check_peer_urls(self, member: Member) -> None:
         if not member.peer_urls:
             raise MembershipError(f"{member.name} has no peer URL")
         for url in member.peer_urls:
@@ -250,7 +250,7 @@ class Cluster:
             case ChangeKind.PROMOTE:
                 others = (*others, self.require(change.member.id).promoted())
             case ChangeKind.UPDATE:
-                others = (*others, self._updated(change.member))
+                others = (*others, self._with_updated_urls(change.member))
             case ChangeKind.REPLACE:
                 known = self.get(change.member.id) or change.member
                 replaced = self.require(change.replaced)
@@ -284,7 +284,7 @@ class Cluster:
             removed_names=self.removed_names | {member.name for member in leaving},
         )
 
-    def _updated(self, member: Member) -> Member:
+    def _with_updated_urls(self, member: Member) -> Member:
         # Change only the addresses, because an update never gives or takes the right to vote.
         known = self.require(member.id)
         return replace(
@@ -335,10 +335,10 @@ class Cluster:
             raise UnhealthyClusterError(
                 f"{change.kind.value} {what}: {needed} of the {len(voters)} voters {when} must be"
                 f" up; up now: {', '.join(present) or 'none'}",
-                hint=self._hint(change, voters, up),
+                hint=self._majority_advice(change, voters, up),
             )
 
-    def _hint(self, change: MemberChange, voters: set[int], up: set[int]) -> str:
+    def _majority_advice(self, change: MemberChange, voters: set[int], up: set[int]) -> str:
         """Return advice for a refused membership change if only the added or moved member is down,
         or else "".
         """
@@ -363,27 +363,27 @@ def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
     urls: dict[str, list[str]] = {}
     owners: dict[str, str] = {}
 
-    def complain(message: str, got: str) -> None:
+    def add_problem(message: str, got: str) -> None:
         problems.append(ConfigProblem(key="initial-cluster", message=message, got=got))
 
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         name, equals, url = part.partition("=")
         if not equals:
-            complain("each part is name=url", part)
+            add_problem("each part is name=url", part)
             continue
         try:
-            check_name(name)
+            check_member_name(name)
             url = normalize_url(url)
         except MembershipError as error:
-            complain(error.explain(), part)
+            add_problem(error.explain(), part)
             continue
         if url in owners:
-            complain(f"the URL already belongs to {owners[url]}", part)
+            add_problem(f"the URL already belongs to {owners[url]}", part)
             continue
         owners[url] = name
         urls.setdefault(name, []).append(url)
     if not urls and not problems:
-        complain("names no member", text)
+        add_problem("names no member", text)
     if problems:
         raise ConfigError(problems)
     return tuple((name, tuple(sorted(found))) for name, found in urls.items())

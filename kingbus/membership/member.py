@@ -13,17 +13,17 @@ from typing import Self
 from urllib.parse import SplitResult, urlsplit
 
 from kingbus.inputs.addresses import is_wildcard
-from kingbus.inputs.values import quoted
+from kingbus.inputs.values import quote_unless_password
 from kingbus.membership.errors import MemberNameError, PeerUrlError
 from kingbus.pb import command_pb2
 
 # Raft uses 0 for no member and the two highest ids for its storage tasks.
-_RESERVED_IDS = frozenset((0, 2**64 - 1, 2**64 - 2))
+_RESERVED_MEMBER_IDS = frozenset((0, 2**64 - 1, 2**64 - 2))
 # A member's name of this length still fits into a table column and a metric label.
-NAME_CHARACTERS_MAX = 64
+MEMBER_NAME_LENGTH_MAX = 64
 # A node without a peer port gets a peer URL in this domain, which never resolves (RFC 6761).
 STANDALONE_DOMAIN = "standalone.invalid"
-_NAME = re.compile(r"[^\s=,/\x00-\x1f\x7f]+")
+_MEMBER_NAME_PATTERN = re.compile(r"[^\s=,/\x00-\x1f\x7f]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,16 +50,16 @@ class PeerAddress:
             host, port = parts.hostname or "", parts.port
         except ValueError:
             raise PeerUrlError(
-                f"{quoted(url)} is not a URL with a host and a port up to 65535"
+                f"{quote_unless_password(url)} is not a URL with a host and a port up to 65535"
             ) from None
         _check_url_parts(url, parts)
         if not host:
-            raise PeerUrlError(f"{quoted(url)} names no host")
+            raise PeerUrlError(f"{quote_unless_password(url)} names no host")
         if not port:
-            raise PeerUrlError(f"{quoted(url)} names no port")
+            raise PeerUrlError(f"{quote_unless_password(url)} names no port")
         if is_wildcard(host):
             raise PeerUrlError(
-                f"{quoted(url)} is a wildcard address: others cannot reach it",
+                f"{quote_unless_password(url)} is a wildcard address: others cannot reach it",
                 hint="Use the address at which the other members reach this node.",
             )
         return cls(scheme=parts.scheme, host=host, port=port)
@@ -67,9 +67,9 @@ class PeerAddress:
 
 def _check_url_parts(url: str, parts: SplitResult) -> None:
     if parts.scheme not in {"http", "https"}:
-        raise PeerUrlError(f"{quoted(url)} does not begin with http:// or https://")
+        raise PeerUrlError(f"{quote_unless_password(url)} does not begin with http:// or https://")
     if parts.path not in {"", "/"} or parts.query or parts.fragment or parts.username is not None:
-        raise PeerUrlError(f"{quoted(url)} has more than a host and a port")
+        raise PeerUrlError(f"{quote_unless_password(url)} has more than a host and a port")
 
 
 def normalize_url(url: str) -> str:
@@ -82,12 +82,12 @@ def normalize_urls(urls: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({normalize_url(url) for url in urls}))
 
 
-def check_name(name: str) -> str:
+def check_member_name(name: str) -> str:
     """Return `name` if it is a valid member name, or raise MemberNameError."""
-    if not _NAME.fullmatch(name) or len(name) > NAME_CHARACTERS_MAX:
+    if not _MEMBER_NAME_PATTERN.fullmatch(name) or len(name) > MEMBER_NAME_LENGTH_MAX:
         raise MemberNameError(
-            f"{quoted(name)} cannot name a member",
-            hint=f"Use 1 to {NAME_CHARACTERS_MAX} characters without spaces, '=', ',' and '/'.",
+            f"{quote_unless_password(name)} cannot name a member",
+            hint=f"Use 1 to {MEMBER_NAME_LENGTH_MAX} characters without spaces, '=', ',' and '/'.",
         )
     return name
 
@@ -159,18 +159,18 @@ def derive_member_id(name: str, peer_urls: Sequence[str], *, index: int = 0) -> 
     parts = [name, *normalize_urls(peer_urls)]
     if index:
         parts.append(str(index))
-    return _digest_id("\0".join(parts).encode())
+    return _hash_to_id("\0".join(parts).encode())
 
 
 def derive_cluster_id(member_ids: Iterable[int]) -> int:
     """Derive a cluster's id from the ids of its initial members, given in any order."""
-    return _digest_id(b"".join(number.to_bytes(8, "big") for number in sorted(member_ids)))
+    return _hash_to_id(b"".join(number.to_bytes(8, "big") for number in sorted(member_ids)))
 
 
-def _digest_id(data: bytes) -> int:
+def _hash_to_id(data: bytes) -> int:
     while True:
         digest = hashlib.sha1(data, usedforsecurity=False).digest()
         found = int.from_bytes(digest[:8], "big")
-        if found not in _RESERVED_IDS:
+        if found not in _RESERVED_MEMBER_IDS:
             return found
         data = digest

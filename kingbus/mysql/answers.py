@@ -5,22 +5,22 @@ from typing import Final
 
 from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import PacketTooLargeError
-from kingbus.mysql.messages import decode_err, text_of
+from kingbus.mysql.messages import decode_err, decode_utf8_lossy
 from kingbus.mysql.packet import HEADER_SIZE, PacketReader
 from kingbus.mysql.raw_result import RawResult
-from kingbus.mysql.result_charsets import CATALOG, UTF8, WIDE, Charset
+from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, WIDE, Charset
 from kingbus.mysql.resultset import Column, ResultSet
-from kingbus.mysql.wire import PayloadFieldReader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 ANSWER_BYTES_MAX: Final = 8 << 20
 """The size limit of an answer: twice a SHOW VARIABLES with two GTID sets of 100,000 intervals."""
 
-_EOF_BYTES: Final = 5
+_EOF_PAYLOAD_BYTES: Final = 5
 _SESSION_STATUS_FLAGS: Final = 0x2203
 """Status flags that outlast a statement: those of transactions, and NO_BACKSLASH_ESCAPES."""
 
 
-def query_command(sql: str) -> bytes:
+def encode_query_command(sql: str) -> bytes:
     """Encode the payload of a COM_QUERY command."""
     return bytes((Command.QUERY,)) + sql.encode()
 
@@ -59,15 +59,15 @@ class AnswerReader:
         if payload.startswith(b"\xff"):
             raise decode_err(payload)
         if not self.payloads:
-            self._begin(PayloadFieldReader(payload))
-        elif payload.startswith(b"\xfe") and len(payload) == _EOF_BYTES:
+            self._read_first_packet(PayloadFieldReader(payload))
+        elif payload.startswith(b"\xfe") and len(payload) == _EOF_PAYLOAD_BYTES:
             self.status = ServerStatus(
                 int.from_bytes(payload[3:], "little") & _SESSION_STATUS_FLAGS
             )
             self._lists_left -= 1
         self.payloads.append(payload)
 
-    def _begin(self, reader: PayloadFieldReader) -> None:
+    def _read_first_packet(self, reader: PayloadFieldReader) -> None:
         if self._prepares:
             reader.take(5, "statement id")
             counts = reader.uint(2, "number of columns"), reader.uint(2, "number of parameters")
@@ -88,22 +88,24 @@ def result_of(payloads: Sequence[bytes]) -> ResultSet | None:
         return None
     return ResultSet(
         columns=[Column(name=name) for name in raw.names],
-        rows=[[cell if cell is None else text_of(cell) for cell in row] for row in raw.rows],
+        rows=[
+            [cell if cell is None else decode_utf8_lossy(cell) for cell in row] for row in raw.rows
+        ],
     )
 
 
-def looks_complete(block: bytes) -> bool:
+def seems_to_end_answer(block: bytes) -> bool:
     """Guess whether `block` ends an answer: it ends with EOF, or is one short packet.
 
     This is no proof, because rows may contain any bytes.
     """
-    tail = block[-HEADER_SIZE - _EOF_BYTES :]
+    tail = block[-HEADER_SIZE - _EOF_PAYLOAD_BYTES :]
     if tail.startswith(b"\x05\0\0") and tail.startswith(b"\xfe", HEADER_SIZE):
         return True
     return block[3:4] == b"\x01" and int.from_bytes(block[:3], "little") == len(block) - HEADER_SIZE
 
 
-class Marker:
+class SentinelQuery:
     """A query whose answer marks the end of all earlier answers, so that they need not be parsed.
 
     `name` is a word of up to 62 letters and digits that nobody can guess. The answer arrives in the
@@ -116,8 +118,8 @@ class Marker:
     """
 
     def __init__(self, name: str) -> None:
-        self.command = query_command(f"SELECT _utf8mb4'' AS `{name}`")
-        self._forms = {_column_names(name, charset) for charset in (UTF8, *WIDE)}
+        self.command = encode_query_command(f"SELECT _utf8mb4'' AS `{name}`")
+        self._forms = {_encode_column_names(name, charset) for charset in (UTF8, *WIDE)}
         self._held = b""
         self.answer = b""
         """The beginning of the marker's own answer, once that has arrived."""
@@ -136,9 +138,9 @@ class Marker:
         return data[:end]
 
 
-def _column_names(label: str, charset: Charset) -> bytes:
+def _encode_column_names(label: str, charset: Charset) -> bytes:
     """Encode the beginning of the definition of a column that belongs to no table."""
-    writer = Writer()
-    for name in (CATALOG, "", "", "", label):
+    writer = PayloadWriter()
+    for name in (COLUMN_CATALOG_NAME, "", "", "", label):
         writer.lenenc_bytes(charset.encode(name))
     return writer.finish()

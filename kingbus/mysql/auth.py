@@ -32,7 +32,7 @@ _SCRYPT_COST = (1 << 14, 8, 1)
 later logins are fast.
 """
 
-_SHA2_VERSION = b"\x01"
+_VERIFIER_FORMAT_VERSION = b"\x01"
 
 
 class VerifierError(KingbusError):
@@ -68,7 +68,7 @@ def native_digest(password: bytes) -> bytes:
     return _sha1(_sha1(password))
 
 
-def check_native(scramble: bytes, salt: bytes, digest: bytes) -> bool:
+def check_native_scramble(scramble: bytes, salt: bytes, digest: bytes) -> bool:
     """Return whether a `mysql_native_password` scramble was made with the password of `digest`."""
     if len(scramble) != SHA1_SIZE:
         return False
@@ -76,7 +76,7 @@ def check_native(scramble: bytes, salt: bytes, digest: bytes) -> bool:
     return hmac.compare_digest(_sha1(stage1), digest)
 
 
-def certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
+def build_certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
     """Build the proof for MariaDB's clients that the certificate's owner knows the password.
 
     `digest` is that of `mysql_native_password`, and `fingerprint` is the certificate's SHA-256.
@@ -89,7 +89,7 @@ def sha2_fast_digest(password: bytes) -> bytes:
     return _sha256(_sha256(password))
 
 
-def check_sha2_fast(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
+def check_sha2_fast_scramble(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
     """Return whether a `caching_sha2_password` scramble was made with `fast_digest`'s password."""
     if len(scramble) != SHA256_SIZE:
         return False
@@ -132,18 +132,18 @@ class PrivateKey:
     def decrypt(self, ciphertext: bytes) -> bytes | None:
         """Return the decrypted bytes, or None if they were not encrypted with this key."""
         try:
-            return self._key.decrypt(ciphertext, _oaep())
+            return self._key.decrypt(ciphertext, _make_oaep_padding())
         except ValueError:
             return None
 
 
-def _oaep() -> padding.OAEP:
+def _make_oaep_padding() -> padding.OAEP:
     # Use SHA-1, because caching_sha2_password requires it for the RSA padding.
     sha1 = hashes.SHA1()  # noqa: S303
     return padding.OAEP(mgf=padding.MGF1(sha1), algorithm=sha1, label=None)
 
 
-def _repeated_xor(data: bytes, salt: bytes) -> bytes:
+def _xor_with_repeated_salt(data: bytes, salt: bytes) -> bytes:
     return bytes(byte ^ salt[index % len(salt)] for index, byte in enumerate(data))
 
 
@@ -154,10 +154,10 @@ def decrypt_password(ciphertext: bytes, salt: bytes, key: RsaKey) -> bytes | Non
     plain = key.decrypt(ciphertext)
     if plain is None:
         return None
-    return cleartext_password(_repeated_xor(plain, salt))
+    return parse_cleartext_password(_xor_with_repeated_salt(plain, salt))
 
 
-def cleartext_password(payload: bytes) -> bytes | None:
+def parse_cleartext_password(payload: bytes) -> bytes | None:
     """Return the password in a NUL-terminated packet, or None if it is malformed or too long."""
     password, nul, rest = payload.partition(b"\0")
     if not nul or rest or not password or len(password) > PASSWORD_BYTES_MAX:
@@ -187,7 +187,7 @@ class Verifier:
         """The stored form of the salted password hash: the version byte 1, 20 bytes of salt, and 32
         bytes of scrypt digest.
         """
-        return _SHA2_VERSION + self.salt + self.digest
+        return _VERIFIER_FORMAT_VERSION + self.salt + self.digest
 
     @classmethod
     def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
@@ -196,7 +196,7 @@ class Verifier:
 
         Raises VerifierError, whose message contains neither value.
         """
-        if sha2[:1] != _SHA2_VERSION:
+        if sha2[:1] != _VERIFIER_FORMAT_VERSION:
             raise VerifierError("the stored verifier of a password has an unknown version")
         if len(sha2) != 1 + SALT_SIZE + SHA256_SIZE or len(native) not in {0, SHA1_SIZE}:
             raise VerifierError("the stored verifier of a password is damaged")
@@ -248,7 +248,7 @@ class Account:
     retained: "Account | None" = field(default=None, repr=False)
 
     @property
-    def with_retained(self) -> "tuple[Account, ...]":
+    def current_and_retained(self) -> "tuple[Account, ...]":
         """This account, followed by the account with the retained previous password, if any."""
         return (self,) if self.retained is None else (self, self.retained)
 

@@ -6,10 +6,16 @@ as a C string, because some clients send NULs in it.
 
 from dataclasses import dataclass, field
 
-from kingbus.mysql.constants import BINARY_WIDTHS, LATIN1_CHARSETS, Capability, Command, DumpFlag
+from kingbus.mysql.constants import (
+    BINARY_VALUE_WIDTHS,
+    LATIN1_CHARSETS,
+    Capability,
+    Command,
+    DumpFlag,
+)
 from kingbus.mysql.errors import MalformedPacketError, TooManyServersError
-from kingbus.mysql.messages import text_of
-from kingbus.mysql.wire import PayloadFieldReader, Writer
+from kingbus.mysql.messages import decode_utf8_lossy
+from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 QUERY_ATTRIBUTES_MAX = 256
 """The most attributes of one query; clients send none or a few. The limit is checked before the
@@ -23,7 +29,7 @@ ever wrote, and for each tag. An entry costs far more than an interval, so inter
 limited.
 """
 
-_GTID_SERVER_BYTES = 24
+_GTID_SERVER_ENTRY_BYTES = 24
 """The smallest encoded size of one server's entry in a GTID set."""
 
 
@@ -161,9 +167,9 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
     code = reader.uint(1, "command")
     match code:
         case Command.QUERY:
-            return _query(reader, capabilities, charset)
+            return _decode_query(reader, capabilities, charset)
         case Command.STMT_PREPARE:
-            return Prepare(sql=_sql(reader.rest(), charset))
+            return Prepare(sql=_decode_sql_text(reader.rest(), charset))
         case Command.STMT_EXECUTE:
             return Execute(statement_id=reader.uint(4, "statement id"))
         case Command.STMT_CLOSE:
@@ -175,7 +181,7 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
         case Command.QUIT:
             return Quit()
         case Command.INIT_DB:
-            return InitDb(name=text_of(reader.rest()))
+            return InitDb(name=decode_utf8_lossy(reader.rest()))
         case Command.STATISTICS:
             return Statistics()
         case Command.RESET_CONNECTION:
@@ -183,25 +189,25 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
         case Command.SET_OPTION:
             return SetOption()
         case Command.REGISTER_SLAVE:
-            return _register(reader)
+            return _decode_register_replica(reader)
         case Command.BINLOG_DUMP:
-            return _dump(reader)
+            return _decode_binlog_dump(reader)
         case Command.BINLOG_DUMP_GTID:
-            return _dump_gtid(reader)
+            return _decode_binlog_dump_gtid(reader)
         case _:
             return UnknownCommand(code=code)
 
 
-def _query(reader: PayloadFieldReader, capabilities: Capability, charset: int) -> Query:
+def _decode_query(reader: PayloadFieldReader, capabilities: Capability, charset: int) -> Query:
     if capabilities & Capability.QUERY_ATTRIBUTES:
         _skip_query_attributes(reader)
-    return Query(sql=_sql(reader.rest(), charset))
+    return Query(sql=_decode_sql_text(reader.rest(), charset))
 
 
-def _sql(text: bytes, charset: int) -> str:
+def _decode_sql_text(text: bytes, charset: int) -> str:
     # Some clients end the text with a NUL.
     text = text.removesuffix(b"\0")
-    return text.decode("latin-1") if charset in LATIN1_CHARSETS else text_of(text)
+    return text.decode("latin-1") if charset in LATIN1_CHARSETS else decode_utf8_lossy(text)
 
 
 _TEMPORAL_TYPES = frozenset({0x07, 0x0A, 0x0B, 0x0C})
@@ -228,43 +234,43 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
     for index, column_type in enumerate(types):
         if nulls[index // 8] >> (index % 8) & 1:
             continue
-        if column_type in BINARY_WIDTHS:
-            reader.take(BINARY_WIDTHS[column_type], "query attribute")
+        if column_type in BINARY_VALUE_WIDTHS:
+            reader.take(BINARY_VALUE_WIDTHS[column_type], "query attribute")
         elif column_type in _TEMPORAL_TYPES:
-            reader.short_bytes("query attribute")
+            reader.length_prefixed_bytes("query attribute")
         else:
             reader.lenenc_bytes("query attribute")
 
 
-def _register(reader: PayloadFieldReader) -> RegisterReplica:
+def _decode_register_replica(reader: PayloadFieldReader) -> RegisterReplica:
     server_id = reader.uint(4, "server id")
-    host = text_of(reader.short_bytes("report host"))
-    reader.short_bytes("report user")
-    reader.short_bytes("report password")
+    host = decode_utf8_lossy(reader.length_prefixed_bytes("report host"))
+    reader.length_prefixed_bytes("report user")
+    reader.length_prefixed_bytes("report password")
     port = reader.uint(2, "report port")
     reader.uint(4, "replication rank")
     source_id = reader.uint(4, "source id")
     return RegisterReplica(server_id=server_id, host=host, port=port, source_id=source_id)
 
 
-def _file_name(value: bytes) -> str:
+def _decode_file_name(value: bytes) -> str:
     """Decode a file name up to the first NUL. MySQL 5.6 pads it to its previous name's length."""
-    return text_of(value.partition(b"\0")[0])
+    return decode_utf8_lossy(value.partition(b"\0")[0])
 
 
-def _dump(reader: PayloadFieldReader) -> BinlogDump:
+def _decode_binlog_dump(reader: PayloadFieldReader) -> BinlogDump:
     position = reader.uint(4, "position")
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
     return BinlogDump(
-        file=_file_name(reader.rest()), position=position, flags=flags, server_id=server_id
+        file=_decode_file_name(reader.rest()), position=position, flags=flags, server_id=server_id
     )
 
 
-def _dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
+def _decode_binlog_dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
-    file = _file_name(reader.take(reader.uint(4, "file name length"), "file name"))
+    file = _decode_file_name(reader.take(reader.uint(4, "file name length"), "file name"))
     position = reader.uint(8, "position")
     gtid_set = reader.take(reader.uint(4, "GTID set length"), "GTID set")
     if _count_gtid_servers(gtid_set) > GTID_SERVERS_MAX:
@@ -281,18 +287,18 @@ def _count_gtid_servers(gtid_set: bytes) -> int:
     """
     head = int.from_bytes(gtid_set[:8], "little")
     count = (head >> 8) & 0xFFFF_FFFF_FFFF if head >> 56 else head
-    return min(count, len(gtid_set) // _GTID_SERVER_BYTES)
+    return min(count, len(gtid_set) // _GTID_SERVER_ENTRY_BYTES)
 
 
-def encode_register(command: RegisterReplica) -> bytes:
+def encode_register_replica(command: RegisterReplica) -> bytes:
     """Encode COM_REGISTER_SLAVE with an empty user and password, as replicas send it."""
     return (
-        Writer()
+        PayloadWriter()
         .uint(1, Command.REGISTER_SLAVE)
         .uint(4, command.server_id)
-        .short_bytes(command.host.encode())
-        .short_bytes(b"")
-        .short_bytes(b"")
+        .length_prefixed_bytes(command.host.encode())
+        .length_prefixed_bytes(b"")
+        .length_prefixed_bytes(b"")
         .uint(2, command.port)
         .uint(4, 0)
         .uint(4, command.source_id)
@@ -303,7 +309,7 @@ def encode_register(command: RegisterReplica) -> bytes:
 def encode_dump(command: BinlogDump) -> bytes:
     """Encode COM_BINLOG_DUMP. The position must fit into four bytes."""
     return (
-        Writer()
+        PayloadWriter()
         .uint(1, Command.BINLOG_DUMP)
         .uint(4, command.position)
         .uint(2, command.flags)
@@ -317,7 +323,7 @@ def encode_dump_gtid(command: BinlogDumpGtid) -> bytes:
     """Encode COM_BINLOG_DUMP_GTID."""
     name = command.file.encode()
     return (
-        Writer()
+        PayloadWriter()
         .uint(1, Command.BINLOG_DUMP_GTID)
         .uint(2, command.flags)
         .uint(4, command.server_id)

@@ -25,7 +25,7 @@ HEADER_SIZE: Final = 7
 COMPRESS_BYTES_MIN: Final = 50
 """Data shorter than this is sent uncompressed, like the server's MIN_COMPRESS_LENGTH."""
 
-FRAME_BYTES: Final = 256 << 10
+UNCOMPRESSED_FRAME_BYTES: Final = 256 << 10
 """Plain bytes per frame: about half a millisecond of work. Larger frames do not compress better."""
 
 ZSTD_LEVEL_DEFAULT: Final = 3
@@ -77,7 +77,7 @@ class ZlibCodec:
                 f"a compressed packet cannot be decompressed: {error}"
             ) from None
         if len(plain) != size or not stream.eof or stream.unused_data:
-            raise _wrong_size(size)
+            raise _wrong_size_error(size)
         return plain
 
 
@@ -95,22 +95,22 @@ class ZstdCodec:
             # Check the size in the zstd frame's header, which would otherwise override the limit.
             said = zstandard.frame_content_size(data)
             if said not in {-1, size}:
-                raise _wrong_size(size)
+                raise _wrong_size_error(size)
             plain = zstd.decompress(data, bytes_max=size, allow_extra_data=False)
         except zstandard.ZstdError as error:
             raise MalformedPacketError(
                 f"a compressed packet cannot be decompressed: {error}"
             ) from None
         if len(plain) != size:
-            raise _wrong_size(size)
+            raise _wrong_size_error(size)
         return plain
 
 
-def _wrong_size(size: int) -> MalformedPacketError:
+def _wrong_size_error(size: int) -> MalformedPacketError:
     return MalformedPacketError(f"a compressed packet does not have the {size} bytes in its header")
 
 
-def algorithm_of(capabilities: Capability) -> Algorithm | None:
+def negotiated_algorithm(capabilities: Capability) -> Algorithm | None:
     """Return the algorithm that both sides support, or None. zlib is preferred, as by MySQL."""
     if capabilities & Capability.COMPRESS:
         return Algorithm.ZLIB
@@ -133,20 +133,20 @@ def encode_frame(codec: Codec, plain: BytesLike, sequence: int) -> bytes:
     if size >= COMPRESS_BYTES_MIN:
         compressed = codec.compress(plain)
         if len(compressed) < size:
-            return _header(len(compressed), sequence, size) + compressed
-    return _header(size, sequence, 0) + bytes(plain)
+            return _encode_frame_header(len(compressed), sequence, size) + compressed
+    return _encode_frame_header(size, sequence, 0) + bytes(plain)
 
 
-def _header(length: int, sequence: int, plain: int) -> bytes:
+def _encode_frame_header(length: int, sequence: int, plain: int) -> bytes:
     number = bytes((sequence & 0xFF,))
     return length.to_bytes(3, "little") + number + plain.to_bytes(3, "little")
 
 
-def pieces(data: BytesLike) -> Iterator[memoryview]:
+def split_into_frames(data: BytesLike) -> Iterator[memoryview]:
     """Split data into the contents of frames."""
     view = memoryview(data)
-    for start in range(0, len(view), FRAME_BYTES):
-        yield view[start : start + FRAME_BYTES]
+    for start in range(0, len(view), UNCOMPRESSED_FRAME_BYTES):
+        yield view[start : start + UNCOMPRESSED_FRAME_BYTES]
 
 
 class FrameReader:

@@ -5,7 +5,7 @@ from enum import IntEnum, IntFlag
 PROTOCOL_VERSION = 10
 """The only handshake version since MySQL 3.21."""
 
-PROBE_FILE = "kingbus-probe.000000"
+LOGIN_PROBE_FILE_NAME = "kingbus-probe.000000"
 """The binlog file name that a database server requests when kingbus only tests its login at the
 relay. No real binlog file has the number 0.
 """
@@ -96,7 +96,7 @@ SERVER_CAPABILITIES = (
 PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only if they are told
 to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
 
-FORMAT_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
+FORMAT_CHANGING_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
 """The capabilities that change the format of commands and answers, and that some sources lack. The
 greeting is sent before the user is known, so they are not offered while any user's queries are
 forwarded to the source.
@@ -181,7 +181,17 @@ class ColumnFlag(IntFlag):
     BINARY = 0x0080
 
 
-BINARY_WIDTHS = {0x01: 1, 0x02: 2, 0x0D: 2, 0x03: 4, 0x09: 4, 0x04: 4, 0x08: 8, 0x05: 8, 0x06: 0}
+BINARY_VALUE_WIDTHS = {
+    0x01: 1,
+    0x02: 2,
+    0x0D: 2,
+    0x03: 4,
+    0x09: 4,
+    0x04: 4,
+    0x08: 8,
+    0x05: 8,
+    0x06: 0,
+}
 """Widths of binary protocol values by column type: integers, floats, year, null. All other values
 begin with their length."""
 NULL_BITMAP_OFFSET = 2

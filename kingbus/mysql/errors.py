@@ -9,13 +9,13 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 
-_SET_LENGTH_MAX: Final = 256
+_QUOTED_GTID_SET_CHARS_MAX: Final = 256
 """The most characters of a GTID set in the middle of a message, of which clients keep only 511
 bytes.
 """
 
 
-class DumpStop(Enum):
+class DumpStopReason(Enum):
     """Why error 1236 stops a dump. Clients see only its text."""
 
     PURGED = auto()
@@ -34,7 +34,7 @@ class MySQLError(KingbusError):
         message: str,
         *,
         hint: str = "",
-        stop: DumpStop | None = None,
+        stop: DumpStopReason | None = None,
     ) -> None:
         assert len(sqlstate) == 5, sqlstate
         assert 0 < code <= 0xFFFF, code
@@ -115,7 +115,7 @@ def too_many_connections() -> MySQLError:
     return MySQLError(1040, "08004", "Too many connections")
 
 
-def insecure_transport() -> MySQLError:
+def insecure_transport_error() -> MySQLError:
     """Build error 3159: TLS is required, and this connection does not use it."""
     return MySQLError(
         3159,
@@ -166,7 +166,7 @@ def privilege_required(privilege: str) -> MySQLError:
     )
 
 
-def old_client() -> MySQLError:
+def unsupported_auth_error() -> MySQLError:
     """Build error 1251: the client supports none of the authentication plugins."""
     return MySQLError(
         1251,
@@ -181,14 +181,14 @@ def server_shutdown() -> MySQLError:
     return MySQLError(1053, "08S01", "Server shutdown in progress")
 
 
-def installing_snapshot() -> MySQLError:
+def installing_snapshot_error() -> MySQLError:
     """Build error 1105 for a node that installs a snapshot. Unlike 1236, it makes a replica
     retry.
     """
     return MySQLError(1105, "HY000", "This relay node is installing a snapshot, try again later")
 
 
-def catching_up() -> MySQLError:
+def node_catching_up_error() -> MySQLError:
     """Build error 1105 for a node that is catching up. Clients would take 1045 for a wrong
     password.
     """
@@ -208,7 +208,7 @@ def unknown_command() -> MySQLError:
     return MySQLError(1047, "08S01", "Unknown command")
 
 
-def unknown_statement(statement_id: int) -> MySQLError:
+def unknown_prepared_stmt_error(statement_id: int) -> MySQLError:
     """Build error 1243 for an unknown prepared statement."""
     return MySQLError(
         1243,
@@ -236,12 +236,12 @@ def syntax_error(near: str, line: int = 1) -> MySQLError:
     )
 
 
-def not_supported(what: str) -> MySQLError:
+def not_supported_error(what: str) -> MySQLError:
     """Build error 1235 for something that is valid in MySQL, but not supported by a relay."""
     return MySQLError(1235, "42000", f"This version of MySQL doesn't yet support '{what[:80]}'")
 
 
-def holds_no_tables(what: str) -> MySQLError:
+def relay_has_no_tables_error(what: str) -> MySQLError:
     """Build error 1235 for a query for data, with a message that explains what a relay is."""
     return MySQLError(
         1235,
@@ -252,12 +252,12 @@ def holds_no_tables(what: str) -> MySQLError:
     )
 
 
-def reads_some_tables(what: str) -> MySQLError:
+def table_filter_denied_error(what: str) -> MySQLError:
     """Build error 1227 for a statement that would show tables outside the user's `--tables`."""
     return MySQLError(1227, "42000", f"{what} is refused for a user with --tables")
 
 
-def source_unavailable(reason: str) -> MySQLError:
+def source_unavailable_error(reason: str) -> MySQLError:
     """Build error 1429 for a source that cannot be reached. The SQLSTATE makes drivers try
     again.
     """
@@ -266,7 +266,7 @@ def source_unavailable(reason: str) -> MySQLError:
     )
 
 
-def source_refuses_account(user: str, reason: str) -> MySQLError:
+def source_login_refused_error(user: str, reason: str) -> MySQLError:
     """Build error 1045 for the source's refusal of the account that runs a user's statements."""
     return MySQLError(
         1045,
@@ -277,12 +277,12 @@ def source_refuses_account(user: str, reason: str) -> MySQLError:
     )
 
 
-def source_session_ended(reason: str) -> MySQLError:
+def source_session_ended_error(reason: str) -> MySQLError:
     """Build error 1152, an aborted connection, for a lost session on the source."""
     return MySQLError(1152, "08S01", f"The session at the source has ended: {reason}")
 
 
-def too_much_work(of: str, limit: int) -> MySQLError:
+def work_limit_exceeded_error(of: str, limit: int) -> MySQLError:
     """Build error 3170, which MySQL uses for memory limits, for a statement that needs too much
     work.
     """
@@ -309,7 +309,7 @@ def unknown_character_set(name: str) -> MySQLError:
     return MySQLError(1115, "42000", f"Unknown character set: '{name[:64]}'")
 
 
-def wrong_value(name: str, value: str) -> MySQLError:
+def wrong_variable_value_error(name: str, value: str) -> MySQLError:
     """Build error 1231 for an invalid value of a variable."""
     return MySQLError(
         1231, "42000", f"Variable '{name[:64]}' can't be set to the value of '{value[:200]}'"
@@ -349,7 +349,7 @@ def result_too_large(of: str, limit: int) -> MySQLError:
     )
 
 
-def wrong_precision(digits: str) -> MySQLError:
+def time_precision_error(digits: str) -> MySQLError:
     """Build error 1426 for a time with more than six decimal places."""
     return MySQLError(
         1426,
@@ -358,12 +358,12 @@ def wrong_precision(digits: str) -> MySQLError:
     )
 
 
-def out_of_range(kind: str, expression: str) -> MySQLError:
+def value_out_of_range_error(kind: str, expression: str) -> MySQLError:
     """Build error 1690 for a result that does not fit its type."""
     return MySQLError(1690, "22003", f"{kind} value is out of range in '{expression[:200]}'")
 
 
-def unknown_thread(thread_id: int) -> MySQLError:
+def unknown_thread_error(thread_id: int) -> MySQLError:
     """Build error 1094 for KILL of an unknown connection."""
     return MySQLError(1094, "HY000", f"Unknown thread id: {thread_id}")
 
@@ -373,17 +373,17 @@ def not_owner_of_thread(thread_id: int) -> MySQLError:
     return MySQLError(1095, "HY000", f"You are not owner of thread {thread_id}")
 
 
-def unusable_host(reason: str) -> MySQLError:
+def invalid_account_host_error(reason: str) -> MySQLError:
     """Build error 1210 for an account with a host that no client can connect from."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to host: {reason}")
 
 
-def used_twice(option: str) -> MySQLError:
+def duplicate_option_error(option: str) -> MySQLError:
     """Build error 1225 for an option of REQUIRE that is given twice."""
     return MySQLError(1225, "HY000", f"Option '{option}' used twice in statement")
 
 
-def select_denied(user: str, host: str, table: str) -> MySQLError:
+def select_denied_error(user: str, host: str, table: str) -> MySQLError:
     """Build error 1142 for a table that the user may not read."""
     return MySQLError(
         1142, "42000", f"SELECT command denied to user '{user}'@'{host}' for table '{table}'"
@@ -399,7 +399,7 @@ def host_too_long(host: str) -> MySQLError:
     )
 
 
-def unusable_requirement(option: str) -> MySQLError:
+def empty_require_option_error(option: str) -> MySQLError:
     """Build error 1210 for REQUIRE SUBJECT '' and similar options, which would require nothing."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to REQUIRE {option}: it is empty")
 
@@ -432,7 +432,7 @@ def no_such_grant(user: str, host: str) -> MySQLError:
     )
 
 
-def unfit_password() -> MySQLError:
+def password_policy_error() -> MySQLError:
     """Build error 1819 for a password that cannot be stored."""
     return MySQLError(
         1819, "HY000", "Your password does not satisfy the current policy requirements"
@@ -444,7 +444,7 @@ def no_such_channel(channel: str) -> MySQLError:
     return MySQLError(3074, "HY000", f"Replica channel '{channel[:64]}' does not exist.")
 
 
-def not_a_replica() -> MySQLError:
+def no_source_configured_error() -> MySQLError:
     """Build error 1200 for START REPLICA before any source was set."""
     return MySQLError(
         1200,
@@ -454,7 +454,7 @@ def not_a_replica() -> MySQLError:
     )
 
 
-def receiver_is_running() -> MySQLError:
+def receiver_running_error() -> MySQLError:
     """Build error 3021 for CHANGE REPLICATION SOURCE while the receiver runs."""
     return MySQLError(
         3021,
@@ -464,7 +464,7 @@ def receiver_is_running() -> MySQLError:
     )
 
 
-def replication_is_running() -> MySQLError:
+def replication_running_error() -> MySQLError:
     """Build error 3081 for RESET REPLICA while the receiver runs."""
     return MySQLError(
         3081,
@@ -507,12 +507,12 @@ def malformed_gtid_encoding() -> MySQLError:
     return MySQLError(1773, "HY000", "Malformed GTID set encoding.")
 
 
-def fatal_dump_error(text: str, stop: DumpStop | None = None) -> MySQLError:
+def fatal_dump_error(text: str, stop: DumpStopReason | None = None) -> MySQLError:
     """Build error 1236 with this text. It is the only error that stops a replica for good."""
     return MySQLError(1236, "HY000", text, stop=stop)
 
 
-def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLError:
+def gap_reached_error(missing: str, following: str, *, by_position: bool) -> MySQLError:
     """Build error 1236 for a replica that has reached a gap in the log: transactions that the relay
     never received, and whose loss an operator has accepted.
     """
@@ -521,27 +521,27 @@ def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLErro
         f"The relay never received the transactions '{missing}', which come next (an accepted "
         "gap). Provision a new replica from backup, or give this one the transactions from "
         f"elsewhere and {then}",
-        DumpStop.GAP_REACHED,
+        DumpStopReason.GAP_REACHED,
     )
 
 
-def gap_ahead() -> MySQLError:
+def new_gap_reconnect_error() -> MySQLError:
     """Build error 1105 for a gap in the log that appeared during the dump. The replica then
     reconnects with its current GTID set, which may already include the missing transactions.
     """
     return internal_error("A gap was accepted since this dump began; connect again")
 
 
-def channel_removed(reason: str) -> MySQLError:
+def channel_removed_error(reason: str) -> MySQLError:
     """Build error 1236: the channel that the replica reads is gone for good."""
     return fatal_dump_error(f"The relay has nothing more to send: {reason}")
 
 
-SETS_TEXT_MAX: Final = 512
+ERROR_MESSAGE_CHARS_MAX: Final = 512
 """MySQL's limit for a message (MYSQL_ERRMSG_SIZE). GTID sets that do not fit are left out."""
 
 
-def purged_required(replica_set: str, missing: str) -> MySQLError:
+def required_gtids_purged_error(replica_set: str, missing: str) -> MySQLError:
     """Build error 1236: the replica lacks transactions that were purged.
 
     The sets are given on one line, and the message has one line per server, as MySQL's does.
@@ -556,21 +556,25 @@ def purged_required(replica_set: str, missing: str) -> MySQLError:
         f"The GTID set sent by the replica is '{replica_set}', "
         f"and the missing transactions are '{missing}'"
     )
-    if len(text) + len(sets) > SETS_TEXT_MAX:
+    if len(text) + len(sets) > ERROR_MESSAGE_CHARS_MAX:
         sets = (
             "The GTID sets and the missing purged transactions are too long to print in this "
             "message. For more information, please see the source's error log or the manual for "
             "GTID_SUBTRACT"
         )
-    return fatal_dump_error(text + sets, DumpStop.PURGED)
+    return fatal_dump_error(text + sets, DumpStopReason.PURGED)
 
 
-def replica_has_more(extra: str) -> MySQLError:
+def replica_has_more_gtids_error(extra: str) -> MySQLError:
     """Build error 1236: the replica has GTIDs of the source that the source does not have.
 
     The set is put in the middle of MySQL's message, because clients cut off the end.
     """
-    shown = extra if len(extra) <= _SET_LENGTH_MAX else f"{extra[:_SET_LENGTH_MAX]}..."
+    shown = (
+        extra
+        if len(extra) <= _QUOTED_GTID_SET_CHARS_MAX
+        else f"{extra[:_QUOTED_GTID_SET_CHARS_MAX]}..."
+    )
     return fatal_dump_error(
         # The doubled word in "the the" is deliberate, because MySQL's own message has it.
         "Replica has more GTIDs than the source has, using the source's SERVER_UUID. "
@@ -580,11 +584,11 @@ def replica_has_more(extra: str) -> MySQLError:
         "already replicated to the replica. Replicate any transactions that source has rolled "
         "back from replica to source, and/or commit empty transactions on source to account for "
         "transactions that have been committed on source but are not included in GTID_EXECUTED.",
-        DumpStop.REPLICA_AHEAD,
+        DumpStopReason.REPLICA_AHEAD,
     )
 
 
-def equal_server_ids(server_id: int, file: str) -> MySQLError:
+def same_server_id_error(server_id: int, file: str) -> MySQLError:
     """Build error 1236 for a replica with the source's server id, which would skip its
     transactions.
     """
@@ -594,7 +598,7 @@ def equal_server_ids(server_id: int, file: str) -> MySQLError:
     )
 
 
-def equal_server_uuids(uuid: str) -> MySQLError:
+def same_server_uuid_error(uuid: str) -> MySQLError:
     """Build error 1236 for a replica with the source's uuid: a copy of the source, or the
     source.
     """
@@ -604,7 +608,7 @@ def equal_server_uuids(uuid: str) -> MySQLError:
     )
 
 
-def not_received_yet() -> MySQLError:
+def replica_ahead_retry_error() -> MySQLError:
     """Build error 1105: the replica is ahead of a relay that may still be behind its source."""
     return internal_error(
         "The replica has more than this relay, which has not received yet all that its source has; "
@@ -612,19 +616,23 @@ def not_received_yet() -> MySQLError:
     )
 
 
-def replaced_meanwhile(what: str) -> MySQLError:
+def replica_diverged_error(what: str) -> MySQLError:
     """Build error 1236: the transactions that a replica waited for differ from those that it
     has.
     """
-    shown = what if len(what) <= _SET_LENGTH_MAX else f"{what[:_SET_LENGTH_MAX]}..."
+    shown = (
+        what
+        if len(what) <= _QUOTED_GTID_SET_CHARS_MAX
+        else f"{what[:_QUOTED_GTID_SET_CHARS_MAX]}..."
+    )
     return fatal_dump_error(
         f"The replica has transactions that the source has lost: while it waited for {shown}, the "
         "relay received others under that name. Rebuild the replica: if started, it would diverge",
-        DumpStop.REPLICA_AHEAD,
+        DumpStopReason.REPLICA_AHEAD,
     )
 
 
-def ambiguous_file(name: str, rising_name: str) -> MySQLError:
+def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
     """Build error 1236: a connector's position may be in a file that was lost with the first
     source.
     """
@@ -635,7 +643,7 @@ def ambiguous_file(name: str, rising_name: str) -> MySQLError:
     )
 
 
-def replaced_by_same_replica(
+def dump_replaced_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
     """Build error 1236 for a dump that a newer dump of the same replica has replaced."""
@@ -647,7 +655,7 @@ def replaced_by_same_replica(
     )
 
 
-def mariadb_replaced(
+def mariadb_dump_replaced_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
     """Build MariaDB's error 4052 for a dump that a newer dump with the same server id has
@@ -662,25 +670,25 @@ def mariadb_replaced(
     )
 
 
-def mariadb_state_purged() -> MySQLError:
+def mariadb_gtid_purged_error() -> MySQLError:
     """Build MariaDB's error 1236 for a replica that lacks transactions that were purged."""
     return fatal_dump_error(
         "Could not find GTID state requested by slave in any binlog files. Probably the slave "
         "state is too old and required binlog files have been purged.",
-        DumpStop.PURGED,
+        DumpStopReason.PURGED,
     )
 
 
-def mariadb_not_in_log(gtid: str) -> MySQLError:
+def mariadb_gtid_not_in_log_error(gtid: str) -> MySQLError:
     """Build MariaDB's error 1236 for a replica that is ahead of the log."""
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
         "master's binlog",
-        DumpStop.REPLICA_AHEAD,
+        DumpStopReason.REPLICA_AHEAD,
     )
 
 
-def mariadb_missing(gtid: str) -> MySQLError:
+def mariadb_gtid_missing_error(gtid: str) -> MySQLError:
     """Build MariaDB's error 1236 for a replica in strict mode whose GTID is in a gap of the log."""
     return fatal_dump_error(
         f"The binlog on the master is missing the GTID {gtid} requested by the slave (even though "
@@ -688,7 +696,7 @@ def mariadb_missing(gtid: str) -> MySQLError:
     )
 
 
-def mariadb_diverged(gtid: str) -> MySQLError:
+def mariadb_diverged_error(gtid: str) -> MySQLError:
     """Build MariaDB's error 1236 for a replica that is not ahead, but whose GTID the log never
     had.
     """
@@ -697,7 +705,7 @@ def mariadb_diverged(gtid: str) -> MySQLError:
         "master's binlog. Since the master's binlog contains GTIDs with higher sequence numbers, "
         "it probably means that the slave has diverged due to executing extra erroneous "
         "transactions",
-        DumpStop.REPLICA_AHEAD,
+        DumpStopReason.REPLICA_AHEAD,
     )
 
 
@@ -709,7 +717,7 @@ def next_log_not_found(
         f"could not find next log; the first event '{first_file}' at {first_position}, the last "
         f"event read from './{last_file}' at {last_position}, the last byte read from "
         f"'./{last_file}' at {last_position}.",
-        DumpStop.PURGED_MEANWHILE,
+        DumpStopReason.PURGED_MEANWHILE,
     )
 
 
@@ -723,7 +731,7 @@ def position_before_first_event() -> MySQLError:
     return fatal_dump_error("Client requested source to start replication from position < 4")
 
 
-def position_past_end() -> MySQLError:
+def position_past_end_error() -> MySQLError:
     """Build error 1236 for a dump position past the end of the file."""
     return fatal_dump_error(
         "Client requested source to start replication from position > file size"
@@ -739,7 +747,7 @@ def position_inside_event(file: str, start: int, position: int) -> MySQLError:
     )
 
 
-def checksum_not_understood(file: str, start: int, position: int) -> MySQLError:
+def checksum_unsupported_error(file: str, start: int, position: int) -> MySQLError:
     """Build error 1236: the events have checksums, and the client did not say that it knows
     them.
     """

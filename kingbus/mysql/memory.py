@@ -9,20 +9,20 @@ from typing import Final
 
 from kingbus.mysql.errors import MemoryExceededError
 
-ALL_BYTES_MAX: Final = 256 << 20
+CLIENT_MEMORY_BYTES_MAX: Final = 256 << 20
 """The memory limit for all clients together: enough for a hundred replicas that reconnect at once,
 each with 100,000 GTID intervals (1.6 MB).
 """
 
 
-def text_size(text: str) -> int:
+def text_memory_size(text: str) -> int:
     """Return a text's size in memory. A single 4-byte character makes all characters that long."""
     return len(text) if text.isascii() else sys.getsizeof(text)
 
 
-def value_size(value: object) -> int:
+def value_memory_size(value: object) -> int:
     """Return the size of a variable's value. Only texts count, since only they can be large."""
-    return text_size(value) if isinstance(value, str) else 0
+    return text_memory_size(value) if isinstance(value, str) else 0
 
 
 class ClientMemory:
@@ -30,7 +30,7 @@ class ClientMemory:
 
     __slots__ = ("_all_max", "held")
 
-    def __init__(self, all_max: int = ALL_BYTES_MAX) -> None:
+    def __init__(self, all_max: int = CLIENT_MEMORY_BYTES_MAX) -> None:
         self._all_max = all_max
         self.held = 0
 
@@ -44,7 +44,7 @@ class ClientMemory:
         self.held = held
 
 
-SHARED: Final = ClientMemory()
+SHARED_CLIENT_MEMORY: Final = ClientMemory()
 """The memory account that all binlog servers of this process share."""
 
 
@@ -53,7 +53,7 @@ class Share:
 
     __slots__ = ("_memory", "held")
 
-    def __init__(self, memory: ClientMemory = SHARED) -> None:
+    def __init__(self, memory: ClientMemory = SHARED_CLIENT_MEMORY) -> None:
         self._memory = memory
         self.held = 0
 

@@ -18,13 +18,13 @@ from kingbus.mysql.constants import (
     ServerStatus,
 )
 from kingbus.mysql.errors import BadHandshakeError, MalformedPacketError, MySQLError
-from kingbus.mysql.wire import PayloadFieldReader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
-_SALT_HEAD = 8
+_SALT_FIRST_PART_BYTES = 8
 _SSL_REQUEST_SIZE = 32
 
 
-def text_of(value: bytes) -> str:
+def decode_utf8_lossy(value: bytes) -> str:
     """Decode text from a peer as UTF-8, replacing invalid bytes."""
     return value.decode("utf-8", errors="replace")
 
@@ -46,19 +46,19 @@ class Greeting:
         assert len(self.salt) == SALT_SIZE
         assert b"\0" not in self.salt, "the salt travels NUL-terminated"
         return (
-            Writer()
+            PayloadWriter()
             .uint(1, PROTOCOL_VERSION)
-            .nul_bytes(self.server_version.encode())
+            .nul_terminated_bytes(self.server_version.encode())
             .uint(4, self.thread_id & 0xFFFFFFFF)
-            .nul_bytes(self.salt[:_SALT_HEAD])
+            .nul_terminated_bytes(self.salt[:_SALT_FIRST_PART_BYTES])
             .uint(2, self.capabilities & 0xFFFF)
             .uint(1, self.charset)
             .uint(2, self.status)
             .uint(2, self.capabilities >> 16)
             .uint(1, SALT_SIZE + 1)
             .raw(bytes(10))
-            .nul_bytes(self.salt[_SALT_HEAD:])
-            .nul_bytes(self.auth_plugin.encode())
+            .nul_terminated_bytes(self.salt[_SALT_FIRST_PART_BYTES:])
+            .nul_terminated_bytes(self.auth_plugin.encode())
             .finish()
         )
 
@@ -69,17 +69,17 @@ class Greeting:
         version = reader.uint(1, "protocol version")
         if version != PROTOCOL_VERSION:
             raise MalformedPacketError(f"protocol version {version} is not {PROTOCOL_VERSION}")
-        server_version = text_of(reader.nul_bytes("server version"))
+        server_version = decode_utf8_lossy(reader.nul_terminated_bytes("server version"))
         thread_id = reader.uint(4, "thread id")
-        head = reader.take(_SALT_HEAD, "salt")
+        head = reader.take(_SALT_FIRST_PART_BYTES, "salt")
         reader.take(1, "filler")
         low = reader.uint(2, "capabilities")
         charset = reader.uint(1, "character set")
         status = ServerStatus(reader.uint(2, "status") & 0x3)
         high = reader.uint(2, "capabilities")
         reader.take(11, "filler")
-        tail = reader.nul_bytes("salt")
-        plugin = text_of(reader.nul_bytes_or_rest())
+        tail = reader.nul_terminated_bytes("salt")
+        plugin = decode_utf8_lossy(reader.nul_bytes_or_rest())
         return cls(
             server_version=server_version,
             thread_id=thread_id,
@@ -102,7 +102,7 @@ class SslRequest:
     def encode(self) -> bytes:
         """Encode the request as a payload of 32 bytes."""
         return (
-            Writer()
+            PayloadWriter()
             .uint(4, self.capabilities)
             .uint(4, self.max_packet_size)
             .uint(1, self.charset)
@@ -133,25 +133,25 @@ class HandshakeResponse:
     def encode(self) -> bytes:
         """Encode the response as a payload, in the form that `capabilities` require."""
         writer = (
-            Writer()
+            PayloadWriter()
             .uint(4, self.capabilities)
             .uint(4, self.max_packet_size)
             .uint(1, self.charset)
             .raw(bytes(23))
-            .nul_bytes(self.user.encode())
+            .nul_terminated_bytes(self.user.encode())
         )
         if self.capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
             writer.lenenc_bytes(self.auth_response)
         elif self.capabilities & Capability.SECURE_CONNECTION:
-            writer.short_bytes(self.auth_response)
+            writer.length_prefixed_bytes(self.auth_response)
         else:
-            writer.nul_bytes(self.auth_response)
+            writer.nul_terminated_bytes(self.auth_response)
         if self.capabilities & Capability.CONNECT_WITH_DB:
-            writer.nul_bytes(self.database.encode())
+            writer.nul_terminated_bytes(self.database.encode())
         if self.capabilities & Capability.PLUGIN_AUTH:
-            writer.nul_bytes(self.auth_plugin.encode())
+            writer.nul_terminated_bytes(self.auth_plugin.encode())
         if self.capabilities & Capability.CONNECT_ATTRS:
-            inner = Writer()
+            inner = PayloadWriter()
             for key, value in self.attributes.items():
                 inner.lenenc_bytes(key.encode()).lenenc_bytes(value.encode())
             writer.lenenc_bytes(inner.finish())
@@ -179,18 +179,18 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
             return SslRequest(
                 capabilities=capabilities, max_packet_size=max_packet_size, charset=charset
             )
-        user = text_of(reader.nul_bytes("user name"))
-        auth_response = _auth_response(reader, capabilities)
+        user = decode_utf8_lossy(reader.nul_terminated_bytes("user name"))
+        auth_response = _read_auth_response(reader, capabilities)
     except MalformedPacketError as error:
         raise BadHandshakeError(error.detail) from None
     database = plugin = ""
     if capabilities & Capability.CONNECT_WITH_DB:
-        database = text_of(reader.nul_bytes_or_rest())
+        database = decode_utf8_lossy(reader.nul_bytes_or_rest())
     if capabilities & Capability.PLUGIN_AUTH:
-        plugin = text_of(reader.nul_bytes_or_rest())
+        plugin = decode_utf8_lossy(reader.nul_bytes_or_rest())
     attributes = {}
     if capabilities & Capability.CONNECT_ATTRS:
-        attributes = _attributes(reader)
+        attributes = _read_connection_attributes(reader)
     zstd_level = 0
     if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM and reader.remaining:
         zstd_level = reader.uint(1, "zstd level")
@@ -207,22 +207,22 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
     )
 
 
-def _auth_response(reader: PayloadFieldReader, capabilities: Capability) -> bytes:
+def _read_auth_response(reader: PayloadFieldReader, capabilities: Capability) -> bytes:
     if capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
         return reader.lenenc_bytes("auth response")
     if capabilities & Capability.SECURE_CONNECTION:
-        return reader.short_bytes("auth response")
+        return reader.length_prefixed_bytes("auth response")
     return reader.nul_bytes_or_rest()
 
 
-def _attributes(reader: PayloadFieldReader) -> dict[str, str]:
+def _read_connection_attributes(reader: PayloadFieldReader) -> dict[str, str]:
     """Read the connection attributes, up to the first one that cannot be decoded."""
     attributes: dict[str, str] = {}
     try:
         inner = PayloadFieldReader(reader.lenenc_bytes("connection attributes"))
         while inner.remaining and len(attributes) < CONNECTION_ATTRIBUTES_MAX:
-            key = text_of(inner.lenenc_bytes("attribute name"))
-            attributes[key] = text_of(inner.lenenc_bytes("attribute value"))
+            key = decode_utf8_lossy(inner.lenenc_bytes("attribute name"))
+            attributes[key] = decode_utf8_lossy(inner.lenenc_bytes("attribute value"))
     except MalformedPacketError:
         return attributes
     return attributes
@@ -237,7 +237,7 @@ def encode_ok(
 ) -> bytes:
     """Encode an OK packet without session tracking. `info` is sent with its length before it."""
     packet = (
-        Writer()
+        PayloadWriter()
         .raw(b"\x00")
         .lenenc_int(affected_rows)
         .lenenc_int(0)
@@ -247,14 +247,14 @@ def encode_ok(
     return (packet.lenenc_bytes(info.encode()) if info else packet).finish()
 
 
-def encode_prepared(statement_id: int) -> bytes:
+def encode_prepare_ok(statement_id: int) -> bytes:
     """Encode the response to COM_STMT_PREPARE, without parameters. Columns come with the rows."""
-    return Writer().raw(b"\x00").uint(4, statement_id).raw(bytes(7)).finish()
+    return PayloadWriter().raw(b"\x00").uint(4, statement_id).raw(bytes(7)).finish()
 
 
 def encode_eof(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
     """Encode an EOF packet of 5 bytes, which ends a non-blocking dump or an old client's result."""
-    return Writer().raw(b"\xfe").uint(2, 0).uint(2, status).finish()
+    return PayloadWriter().raw(b"\xfe").uint(2, 0).uint(2, status).finish()
 
 
 def encode_result_end(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
@@ -269,7 +269,7 @@ def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
     """
     text = error.message.encode("utf-8", errors="replace")[:ERROR_TEXT_BYTES_MAX]
     text = text.decode("utf-8", errors="ignore").encode()
-    writer = Writer().raw(b"\xff").uint(2, error.code)
+    writer = PayloadWriter().raw(b"\xff").uint(2, error.code)
     if with_sqlstate:
         writer.raw(b"#").raw(error.sqlstate.encode("ascii"))
     return writer.raw(text).finish()
@@ -284,14 +284,22 @@ def decode_err(payload: bytes) -> MySQLError:
     text = reader.rest()
     if text[:1] == b"#":
         return MySQLError(
-            max(code, 1), text[1:6].decode("ascii", "replace").ljust(5, "0"), text_of(text[6:])
+            max(code, 1),
+            text[1:6].decode("ascii", "replace").ljust(5, "0"),
+            decode_utf8_lossy(text[6:]),
         )
-    return MySQLError(max(code, 1), "HY000", text_of(text))
+    return MySQLError(max(code, 1), "HY000", decode_utf8_lossy(text))
 
 
 def encode_auth_switch(plugin: str, salt: bytes) -> bytes:
     """Encode a request to the client to authenticate again with another plugin."""
-    return Writer().raw(b"\xfe").nul_bytes(plugin.encode()).nul_bytes(salt).finish()
+    return (
+        PayloadWriter()
+        .raw(b"\xfe")
+        .nul_terminated_bytes(plugin.encode())
+        .nul_terminated_bytes(salt)
+        .finish()
+    )
 
 
 def encode_auth_more_data(data: bytes) -> bytes:

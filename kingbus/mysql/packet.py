@@ -62,7 +62,7 @@ class PacketReader:
         return len(self._buffer) + self._parts_size
 
     @property
-    def mid_payload(self) -> bool:
+    def has_partial_packet(self) -> bool:
         """Whether an incomplete packet was received."""
         return bool(self._buffer or self._parts)
 
@@ -95,7 +95,7 @@ class PacketReader:
             return Packet(sequence=sequence, payload=part)
         return None
 
-    def take_unread(self) -> bytes:
+    def take_unread_bytes(self) -> bytes:
         """Take all bytes that were not read as a packet."""
         unread = bytes(self._buffer)
         self._buffer.clear()

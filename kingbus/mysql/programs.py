@@ -11,9 +11,9 @@ import hashlib
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, holds_no_tables
+from kingbus.mysql.errors import MySQLError, relay_has_no_tables_error
 
-PROGRAMS: Final = frozenset(
+BACKUP_PROGRAM_NAMES: Final = frozenset(
     {
         "dumpling",
         "mariabackup",
@@ -28,7 +28,7 @@ PROGRAMS: Final = frozenset(
 )
 
 
-def _program(attributes: Mapping[str, str]) -> str:
+def _program_name(attributes: Mapping[str, str]) -> str:
     name = attributes.get("program_name", "").replace("\\", "/").rpartition("/")[2]
     return name.lower().removesuffix(".exe")
 
@@ -37,16 +37,16 @@ def is_command_line_client(attributes: Mapping[str, str]) -> bool:
     """Return whether the program is a command line client, which lists databases to complete
     names.
     """
-    return _program(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
+    return _program_name(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
 
 
 def refusal(attributes: Mapping[str, str]) -> MySQLError | None:
     """Return the error for a program that copies tables, or None if the client may log in."""
-    program = _program(attributes)
-    return holds_no_tables(program) if program in PROGRAMS else None
+    program = _program_name(attributes)
+    return relay_has_no_tables_error(program) if program in BACKUP_PROGRAM_NAMES else None
 
 
-def replica_of(attributes: Mapping[str, str], host: str) -> str:
+def replica_identifier(attributes: Mapping[str, str], host: str) -> str:
     """Return an identifier that all connections of one replica's replication channel share.
 
     The uuid cannot be used, because the replica's monitor connection sends none. Replicas in
@@ -56,12 +56,12 @@ def replica_of(attributes: Mapping[str, str], host: str) -> str:
     return hashlib.blake2s(repr((host, *process)).encode(), digest_size=8).hexdigest()
 
 
-def toolkit_process(attributes: Mapping[str, str]) -> str:
+def percona_toolkit_process_id(attributes: Mapping[str, str]) -> str:
     """Identify a process of Percona Toolkit among those of its host; "" for any other client.
 
     Perl's driver sends the script's path as the program's name.
     """
-    program, pid = _program(attributes), attributes.get("_pid", "")
+    program, pid = _program_name(attributes), attributes.get("_pid", "")
     return f"{program} {pid}" if program.startswith("pt-") and pid else ""
 
 

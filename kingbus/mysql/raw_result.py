@@ -8,17 +8,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kingbus.mysql.constants import BINARY_WIDTHS, NULL_BITMAP_OFFSET
-from kingbus.mysql.messages import text_of
-from kingbus.mysql.result_charsets import BY_CATALOG, BY_COLLATION, UTF8, Charset
+from kingbus.mysql.constants import BINARY_VALUE_WIDTHS, NULL_BITMAP_OFFSET
+from kingbus.mysql.messages import decode_utf8_lossy
+from kingbus.mysql.result_charsets import (
+    CHARSET_BY_COLLATION,
+    CHARSET_BY_ENCODED_CATALOG,
+    UTF8,
+    Charset,
+)
 from kingbus.mysql.wire import PayloadFieldReader, lenenc_int
 
 Row = list[bytes | None]
 
-_NULL: Final = b"\xfb"
+_NULL_VALUE_MARKER: Final = b"\xfb"
 _LABEL, _ORIGINAL_NAME = 4, 5
-_COLLATION: Final = slice(1, 3)
-_TYPE_AT: Final = 7
+_COLLATION_SLICE: Final = slice(1, 3)
+_COLUMN_TYPE_OFFSET: Final = 7
 
 
 @dataclass(slots=True)
@@ -37,17 +42,17 @@ class RawColumn:
     def decode(cls, payload: bytes) -> Self:
         reader = PayloadFieldReader(payload)
         names = [reader.lenenc_bytes("name of a column") for _ in range(6)]
-        fields = reader.take(_TYPE_AT + 1, "type of a column") + reader.rest()
-        return cls(names, fields, BY_CATALOG.get(names[0]))
+        fields = reader.take(_COLUMN_TYPE_OFFSET + 1, "type of a column") + reader.rest()
+        return cls(names, fields, CHARSET_BY_ENCODED_CATALOG.get(names[0]))
 
     def encode(self) -> bytes:
-        return b"".join(map(_with_length, self.names)) + self.fields
+        return b"".join(map(_encode_lenenc_bytes, self.names)) + self.fields
 
     @property
     def charset(self) -> Charset:
         """The character set that a column of text declares."""
-        collation = int.from_bytes(self.fields[_COLLATION], "little")
-        return BY_COLLATION.get(collation, self.wide or UTF8)
+        collation = int.from_bytes(self.fields[_COLLATION_SLICE], "little")
+        return CHARSET_BY_COLLATION.get(collation, self.wide or UTF8)
 
     def _name(self, at: int) -> str:
         return self.names[at].decode((self.wide or UTF8).codec, "replace")
@@ -55,7 +60,7 @@ class RawColumn:
     def sent(self, cell: bytes | None) -> bytes | None:
         """Convert a value back to the character set in which it came."""
         if cell and self.wide and self.has_wide_values:
-            return self.wide.encode(text_of(cell))
+            return self.wide.encode(decode_utf8_lossy(cell))
         return cell
 
     @property
@@ -74,7 +79,7 @@ class RawColumn:
         """The fixed size of the column's values in a binary row; 0 if each value has its own
         length.
         """
-        return BINARY_WIDTHS.get(self.fields[_TYPE_AT], 0)
+        return BINARY_VALUE_WIDTHS.get(self.fields[_COLUMN_TYPE_OFFSET], 0)
 
 
 @dataclass(slots=True)
@@ -96,7 +101,7 @@ class RawResult:
         if not count:
             return None
         columns = list(map(RawColumn.decode, payloads[1 : count + 1]))
-        read = _binary_row if binary else _text_row
+        read = _decode_binary_row if binary else _decode_text_row
         rows = [
             read(PayloadFieldReader(payload), payload, columns)
             for payload in payloads[count + 2 : -1]
@@ -128,14 +133,16 @@ class RawResult:
     def _encode_row(self, row: Row) -> bytes:
         row = list(map(RawColumn.sent, self.columns, row))
         if not self.binary:
-            return b"".join(_NULL if cell is None else _with_length(cell) for cell in row)
+            return b"".join(
+                _NULL_VALUE_MARKER if cell is None else _encode_lenenc_bytes(cell) for cell in row
+            )
         nulls = sum(1 << at for at, cell in enumerate(row, NULL_BITMAP_OFFSET) if cell is None)
         cells = (
-            cell if column.width else _with_length(cell)
+            cell if column.width else _encode_lenenc_bytes(cell)
             for column, cell in zip(self.columns, row, strict=True)
             if cell is not None
         )
-        return b"\0" + nulls.to_bytes(_null_bytes(self.columns), "little") + b"".join(cells)
+        return b"\0" + nulls.to_bytes(_null_bitmap_size(self.columns), "little") + b"".join(cells)
 
 
 def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
@@ -155,18 +162,20 @@ def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
     return True
 
 
-def _with_length(value: bytes) -> bytes:
+def _encode_lenenc_bytes(value: bytes) -> bytes:
     return lenenc_int(len(value)) + value
 
 
-def _null_bytes(columns: Sequence[RawColumn]) -> int:
+def _null_bitmap_size(columns: Sequence[RawColumn]) -> int:
     return (len(columns) + NULL_BITMAP_OFFSET + 7) // 8
 
 
-def _text_row(reader: PayloadFieldReader, payload: bytes, columns: Sequence[RawColumn]) -> Row:
+def _decode_text_row(
+    reader: PayloadFieldReader, payload: bytes, columns: Sequence[RawColumn]
+) -> Row:
     row: Row = []
     for _ in columns:
-        if payload.startswith(_NULL, len(payload) - reader.remaining):
+        if payload.startswith(_NULL_VALUE_MARKER, len(payload) - reader.remaining):
             reader.take(1, "NULL")
             row.append(None)
         else:
@@ -174,9 +183,9 @@ def _text_row(reader: PayloadFieldReader, payload: bytes, columns: Sequence[RawC
     return row
 
 
-def _binary_row(reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]) -> Row:
+def _decode_binary_row(reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]) -> Row:
     reader.take(1, "header of a row")
-    nulls = int.from_bytes(reader.take(_null_bytes(columns), "NULL bitmap"), "little")
+    nulls = int.from_bytes(reader.take(_null_bitmap_size(columns), "NULL bitmap"), "little")
     row: Row = []
     for at, column in enumerate(columns, NULL_BITMAP_OFFSET):
         if nulls >> at & 1:

@@ -34,12 +34,12 @@ WIDE: Final = (
 """The character sets in which even ASCII takes several bytes. Servers accept no statements in
 them.
 """
-_CONVERTED: Final = (UTF8, _LATIN1, Charset("binary", CHARSET_BINARY, 1, "utf-8"), *WIDE)
-BY_NAME: Final = {each.name: each for each in _CONVERTED}
-BY_COLLATION: Final = {each.collation: each for each in _CONVERTED} | dict.fromkeys(
-    LATIN1_CHARSETS, _LATIN1
-)
-_OTHERS: Final = (
+_SUPPORTED_CHARSETS: Final = (UTF8, _LATIN1, Charset("binary", CHARSET_BINARY, 1, "utf-8"), *WIDE)
+CHARSET_BY_NAME: Final = {each.name: each for each in _SUPPORTED_CHARSETS}
+CHARSET_BY_COLLATION: Final = {
+    each.collation: each for each in _SUPPORTED_CHARSETS
+} | dict.fromkeys(LATIN1_CHARSETS, _LATIN1)
+_UNCONVERTED_CHARSET_NAMES: Final = (
     "armscii8 ascii big5 cp1250 cp1251 cp1256 cp1257 cp850 cp852 cp866 cp932 dec8 eucjpms euckr "
     "gb18030 gb2312 gbk geostd8 greek hebrew hp8 keybcs2 koi8r koi8u latin2 latin5 latin7 macce "
     "macroman sjis swe7 tis620 ujis utf8 utf8mb3"
@@ -47,7 +47,9 @@ _OTHERS: Final = (
 """The character sets to which results are not converted. A client that asks for one gets UTF-8, in
 columns that say so.
 """
-NAMES: Final = frozenset((*BY_NAME, *_OTHERS.split()))
-CATALOG: Final = "def"
+KNOWN_CHARSET_NAMES: Final = frozenset((*CHARSET_BY_NAME, *_UNCONVERTED_CHARSET_NAMES.split()))
+COLUMN_CATALOG_NAME: Final = "def"
 """The first name in every column definition. Servers convert it like any other text."""
-BY_CATALOG: Final = {each.encode(CATALOG): each for each in reversed(WIDE)}
+CHARSET_BY_ENCODED_CATALOG: Final = {
+    each.encode(COLUMN_CATALOG_NAME): each for each in reversed(WIDE)
+}

@@ -16,11 +16,11 @@ from kingbus.mysql.constants import (
     ServerStatus,
 )
 from kingbus.mysql.messages import encode_eof, encode_result_end
-from kingbus.mysql.result_charsets import CATALOG, UTF8, Charset
-from kingbus.mysql.wire import Writer, lenenc_int
+from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, Charset
+from kingbus.mysql.wire import PayloadWriter, lenenc_int
 
 _NO_FLAGS = ColumnFlag(0)
-_TEXTS = {
+_TEXT_COLUMN_TYPES = {
     ColumnType.VAR_STRING,
     ColumnType.STRING,
     ColumnType.ENUM,
@@ -29,10 +29,10 @@ _TEXTS = {
     ColumnType.LONG_BLOB,
 }
 
-_WIDTHS = {ColumnType.LONG: 4, ColumnType.LONGLONG: 8}
+_BINARY_INTEGER_WIDTHS = {ColumnType.LONG: 4, ColumnType.LONGLONG: 8}
 """The size in bytes of each integer type in a row of the binary protocol."""
 
-_DIGITS = {
+_DISPLAY_WIDTHS = {
     ColumnType.LONG: 11,
     ColumnType.NULL: 0,
     ColumnType.LONGLONG: 21,
@@ -70,16 +70,16 @@ class Column:
         """Return whether values are sent in the results' character set; MySQL's integers and times
         are not.
         """
-        is_text = self.type in _TEXTS or self.type is ColumnType.NEWDECIMAL
+        is_text = self.type in _TEXT_COLUMN_TYPES or self.type is ColumnType.NEWDECIMAL
         return (is_text or is_mariadb) and not self.is_verbatim
 
     def encode(self, charset: Charset = UTF8) -> bytes:
         """Encode the column definition as a payload (ColumnDefinition41)."""
-        text = self.type in _TEXTS
+        text = self.type in _TEXT_COLUMN_TYPES
         flags = self.flags if text else self.flags | ColumnFlag.BINARY
         return (
-            Writer()
-            .lenenc_bytes(charset.encode(CATALOG))
+            PayloadWriter()
+            .lenenc_bytes(charset.encode(COLUMN_CATALOG_NAME))
             .lenenc_bytes(b"")
             .lenenc_bytes(charset.encode(self.table))
             .lenenc_bytes(charset.encode(self.table))
@@ -87,7 +87,9 @@ class Column:
             .lenenc_bytes(b"")
             .lenenc_int(0x0C)
             .uint(2, charset.collation if text else CHARSET_BINARY)
-            .uint(4, self.length * charset.width // UTF8.width if text else _DIGITS[self.type])
+            .uint(
+                4, self.length * charset.width // UTF8.width if text else _DISPLAY_WIDTHS[self.type]
+            )
             .uint(1, self.type)
             .uint(2, flags)
             .uint(1, 31 if text else 0)
@@ -119,7 +121,7 @@ class ResultSet:
         """Encode the result set as the payloads of its packets. `binary` is for prepared
         statements.
         """
-        payloads = [Writer().lenenc_int(len(self.columns)).finish()]
+        payloads = [PayloadWriter().lenenc_int(len(self.columns)).finish()]
         payloads += (column.encode(charset) for column in self.columns)
         if not deprecate_eof:
             payloads.append(encode_eof(status))
@@ -128,14 +130,14 @@ class ResultSet:
             for column in self.columns
         ]
         if binary:
-            payloads += (_binary_row(self.columns, row, charsets) for row in self.rows)
+            payloads += (_encode_binary_row(self.columns, row, charsets) for row in self.rows)
         else:
-            payloads += (_row(row, charsets) for row in self.rows)
+            payloads += (_encode_text_row(row, charsets) for row in self.rows)
         payloads.append(encode_result_end(status) if deprecate_eof else encode_eof(status))
         return payloads
 
 
-def _row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
+def _encode_text_row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
     parts: list[bytes] = []
     for value, charset in zip(values, charsets, strict=True):
         if value is None:
@@ -146,47 +148,47 @@ def _row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
     return b"".join(parts)
 
 
-def _binary_row(
+def _encode_binary_row(
     columns: Sequence[Column], values: Sequence[Value], charsets: Sequence[Charset]
 ) -> bytes:
     nulls = bytearray((len(columns) + NULL_BITMAP_OFFSET + 7) // 8)
-    writer = Writer()
+    writer = PayloadWriter()
     cells = zip(columns, values, charsets, strict=True)
     for number, (column, value, charset) in enumerate(cells, NULL_BITMAP_OFFSET):
         if value is None:
             nulls[number // 8] |= 1 << number % 8
-        elif column.type in _WIDTHS:
-            width = _WIDTHS[column.type]
+        elif column.type in _BINARY_INTEGER_WIDTHS:
+            width = _BINARY_INTEGER_WIDTHS[column.type]
             writer.raw((int(value) & (1 << 8 * width) - 1).to_bytes(width, "little"))
         elif column.type in {ColumnType.DATETIME, ColumnType.TIMESTAMP, ColumnType.DATE}:
-            writer.raw(_binary_datetime(str(value)))
+            writer.raw(_encode_binary_datetime(str(value)))
         elif column.type is ColumnType.TIME:
-            writer.raw(_binary_time(str(value)))
+            writer.raw(_encode_binary_time(str(value)))
         else:
             writer.lenenc_bytes(charset.encode(str(value)))
     return b"\0" + bytes(nulls) + writer.finish()
 
 
-def _binary_datetime(text: str) -> bytes:
+def _encode_binary_datetime(text: str) -> bytes:
     """Encode a date or datetime for the binary protocol. The text looks like `2026-11-21 16:00:00`,
     with up to six decimal places, or is only a date.
     """
     whole, _, digits = text.partition(".")
     year, *parts = whole.replace(" ", "-").replace(":", "-").split("-")
     microseconds = int(digits.ljust(6, "0"))
-    writer = Writer().uint(1, 11 if microseconds else 2 + len(parts)).uint(2, int(year))
+    writer = PayloadWriter().uint(1, 11 if microseconds else 2 + len(parts)).uint(2, int(year))
     for part in parts:
         writer.uint(1, int(part))
     return (writer.uint(4, microseconds) if microseconds else writer).finish()
 
 
-def _binary_time(text: str) -> bytes:
+def _encode_binary_time(text: str) -> bytes:
     """Encode a TIME value for the binary protocol. The text looks like `-838:59:59`, with up to six
     decimal places.
     """
     whole, _, digits = text.partition(".")
     hours, minutes, seconds = map(int, whole.removeprefix("-").split(":"))
     microseconds = int(digits.ljust(6, "0"))
-    writer = Writer().uint(1, 12 if microseconds else 8).uint(1, text.startswith("-"))
+    writer = PayloadWriter().uint(1, 12 if microseconds else 8).uint(1, text.startswith("-"))
     writer.uint(4, hours // 24).uint(1, hours % 24).uint(1, minutes).uint(1, seconds)
     return (writer.uint(4, microseconds) if microseconds else writer).finish()

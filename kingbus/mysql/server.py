@@ -20,11 +20,11 @@ from typing import Final, Literal
 
 from kingbus.mysql import auth, programs
 from kingbus.mysql.commands import AnyCommand, BinlogDump, BinlogDumpGtid, decode_command
-from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Codec, algorithm_of, codec
+from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Codec, codec, negotiated_algorithm
 from kingbus.mysql.constants import (
     CACHING_SHA2_PASSWORD,
     COMMAND_PAYLOAD_BYTES_MAX,
-    FORMAT_CAPABILITIES,
+    FORMAT_CHANGING_CAPABILITIES,
     LOGIN_PAYLOAD_BYTES_MAX,
     MYSQL_NATIVE_PASSWORD,
     SERVER_CAPABILITIES,
@@ -37,8 +37,8 @@ from kingbus.mysql.errors import (
     MySQLError,
     PacketTooLargeError,
     ProtocolError,
-    insecure_transport,
-    old_client,
+    insecure_transport_error,
+    unsupported_auth_error,
 )
 from kingbus.mysql.memory import Share
 from kingbus.mysql.messages import (
@@ -51,18 +51,18 @@ from kingbus.mysql.messages import (
     encode_eof,
     encode_err,
     encode_ok,
-    encode_prepared,
+    encode_prepare_ok,
 )
 from kingbus.mysql.packet import PacketReader, encode_payload
 from kingbus.mysql.result_charsets import UTF8, Charset
 from kingbus.mysql.resultset import ResultSet
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
 _FAST_AUTH_SUCCESS = b"\x03"
 _PERFORM_FULL_AUTHENTICATION = b"\x04"
 _REQUEST_PUBLIC_KEY = b"\x02"
 
-_NO_PASSWORD = frozenset({b"", b"\0"})
+_EMPTY_PASSWORD_RESPONSES = frozenset({b"", b"\0"})
 """Responses for an empty password; caching_sha2_password ends it with NUL."""
 
 
@@ -189,7 +189,9 @@ class ServerConnection:
     ) -> None:
         assert auth_plugin in {CACHING_SHA2_PASSWORD, MYSQL_NATIVE_PASSWORD}
         offered = (
-            SERVER_CAPABILITIES if offer_newer_forms else SERVER_CAPABILITIES & ~FORMAT_CAPABILITIES
+            SERVER_CAPABILITIES
+            if offer_newer_forms
+            else SERVER_CAPABILITIES & ~FORMAT_CHANGING_CAPABILITIES
         )
         if offer_tls:
             offered |= Capability.SSL
@@ -231,9 +233,9 @@ class ServerConnection:
         self._reader.feed(data)
 
     @property
-    def mid_payload(self) -> bool:
+    def has_partial_packet(self) -> bool:
         """Whether the client has sent an incomplete packet."""
-        return self._reader.mid_payload
+        return self._reader.has_partial_packet
 
     def next_event(self) -> Event | Wait:
         """Return the next event, NEED_DATA, or PAUSED while the caller owes an answer.
@@ -244,7 +246,7 @@ class ServerConnection:
             return self._events.pop(0)
         if self.phase is Phase.CLOSED:
             return NEED_DATA
-        if self.phase in _WAITS_FOR_DRIVER:
+        if self.phase in _PHASES_WAITING_FOR_CALLER:
             return PAUSED
         try:
             packet = self._reader.next_packet()
@@ -253,7 +255,7 @@ class ServerConnection:
             if packet is None:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
-            return self._packet(packet.payload)
+            return self._handle_packet(packet.payload)
         except (PacketTooLargeError, MemoryExceededError):
             self._sequence = (self._reader.expected_sequence + 1) & 0xFF
             self.phase = Phase.FAILED
@@ -262,18 +264,18 @@ class ServerConnection:
             self.phase = Phase.FAILED
             raise
 
-    def _packet(self, payload: bytes) -> Event | Wait:
+    def _handle_packet(self, payload: bytes) -> Event | Wait:
         match self.phase:
             case Phase.LOGIN:
-                return self._login(payload)
+                return self._handle_handshake_response(payload)
             case Phase.AUTH_SWITCH:
                 self._check_scramble(payload)
             case Phase.FULL_AUTH:
-                self._full_auth(payload)
+                self._handle_full_auth(payload)
             case Phase.COMMAND:
                 self.phase = Phase.ANSWER
                 self._reader.expected_sequence = 0
-                return self._command(payload)
+                return self._decode_command(payload)
             case Phase.DUMP:
                 self._reader.expected_sequence = 0
                 return DumpInput(payload=payload)
@@ -287,13 +289,13 @@ class ServerConnection:
         assert self._response is not None
         return self._response.charset
 
-    def _command(self, payload: bytes) -> AnyCommand:
+    def _decode_command(self, payload: bytes) -> AnyCommand:
         if self._passes_through:
             self._share.hold(self._reader.buffered + len(payload))
             self._last_command = payload
         return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
 
-    def take_command(self) -> bytes:
+    def take_command_payload(self) -> bytes:
         """Return and forget the raw payload of the last command. It is kept only for users whose
         queries are forwarded to the source.
         """
@@ -304,10 +306,10 @@ class ServerConnection:
 
     def greeting(self) -> bytes:
         """Return the greeting, the first packet of the connection."""
-        self._expect(Phase.GREETING)
+        self._assert_phase(Phase.GREETING)
         self.phase = Phase.LOGIN
         self._reader.expected_sequence = 1
-        return self._frame(self._greeting.encode())
+        return self._frame_payload(self._greeting.encode())
 
     def tls_started(self, fingerprint: bytes = b"") -> None:
         """Record that TLS is established, so that all further bytes are received through it.
@@ -315,23 +317,23 @@ class ServerConnection:
         `fingerprint` is the certificate's SHA-256, with which MariaDB clients can verify the
         certificate by their password.
         """
-        self._expect(Phase.TLS)
+        self._assert_phase(Phase.TLS)
         self._tls = True
         self._fingerprint = fingerprint
         self.phase = Phase.LOGIN
 
-    def _login(self, payload: bytes) -> Event:
+    def _handle_handshake_response(self, payload: bytes) -> Event:
         response = decode_handshake_response(payload)
         if isinstance(response, SslRequest):
             if self._tls or not self._greeting.capabilities & Capability.SSL:
                 raise BadHandshakeError("TLS was asked for but not offered")
             self.phase = Phase.TLS
-            return TlsRequested(unread=self._reader.take_unread())
+            return TlsRequested(unread=self._reader.take_unread_bytes())
         self._response = response
         # Clients also send flags that were not offered; only shared ones count.
         self.capabilities = response.capabilities & self._greeting.capabilities
         if self._require_tls and not self._tls:
-            self._refuse(insecure_transport())
+            self._refuse_login(insecure_transport_error())
             return self._events.pop(0)
         self.phase = Phase.ACCOUNT
         return LoginRequest(
@@ -340,20 +342,20 @@ class ServerConnection:
 
     def set_account(self, account: auth.Account, *, passes_through: bool = False) -> None:
         """Continue the login with this account, which has no verifier for an unknown user."""
-        self._expect(Phase.ACCOUNT)
+        self._assert_phase(Phase.ACCOUNT)
         assert self._response is not None
         self._account, self._passes_through = account, passes_through
         response = self._response
         if not response.capabilities & Capability.PLUGIN_AUTH:
             # This client only knows the native plugin and cannot switch.
             if not response.capabilities & Capability.SECURE_CONNECTION:
-                self._refuse(old_client())
+                self._refuse_login(unsupported_auth_error())
                 return
             self._plugin = MYSQL_NATIVE_PASSWORD
             self._check_scramble(response.auth_response)
         elif response.auth_plugin == MYSQL_NATIVE_PASSWORD and account.has_sha2_only:
             self._plugin = CACHING_SHA2_PASSWORD
-            self._switch()
+            self._request_auth_switch()
         elif response.auth_plugin in {MYSQL_NATIVE_PASSWORD, CACHING_SHA2_PASSWORD}:
             self._plugin = response.auth_plugin
             if response.auth_response or self._plugin == self._greeting.auth_plugin:
@@ -362,82 +364,88 @@ class ServerConnection:
                 # Ask for the scramble. A client whose default plugin differs from the greeting's
                 # sends none and waits: MySQL 5.6 and MariaDB clients if the greeting is MySQL's,
                 # and MySQL 8 clients if it is MariaDB's.
-                self._switch()
+                self._request_auth_switch()
         else:
             self._plugin = self._greeting.auth_plugin
-            self._switch()
+            self._request_auth_switch()
 
-    def _switch(self) -> None:
+    def _request_auth_switch(self) -> None:
         # Reuse the salt of the greeting, because some clients ignore a new salt.
         switch = encode_auth_switch(self._plugin, self._greeting.salt)
-        self._reply(switch, then=Phase.AUTH_SWITCH)
+        self._send_auth_packet(switch, then=Phase.AUTH_SWITCH)
 
     def _check_scramble(self, scramble: bytes) -> None:
         assert self._account is not None
         salt, account = self._greeting.salt, self._account
-        if scramble in _NO_PASSWORD:
-            self._refuse()
+        if scramble in _EMPTY_PASSWORD_RESPONSES:
+            self._refuse_login()
             return
         if self._plugin == MYSQL_NATIVE_PASSWORD:
-            for each in account.with_retained:
+            for each in account.current_and_retained:
                 native = each.verifier.native if each.verifier is not None else None
                 # Run the check even for an unknown user, so that the timing does not reveal whether
                 # the user exists.
-                matches = auth.check_native(scramble, salt, native or bytes(auth.SHA1_SIZE))
+                matches = auth.check_native_scramble(
+                    scramble, salt, native or bytes(auth.SHA1_SIZE)
+                )
                 if matches and native is not None:
                     self._account = each
-                    self._decide(accepted=True)
+                    self._finish_authentication(accepted=True)
                     return
-            self._decide(accepted=False)
+            self._finish_authentication(accepted=False)
             return
-        for each in account.with_retained:
+        for each in account.current_and_retained:
             fast = each.fast_digest if each.verifier is not None else None
-            matches = auth.check_sha2_fast(scramble, salt, fast or bytes(auth.SHA256_SIZE))
+            matches = auth.check_sha2_fast_scramble(scramble, salt, fast or bytes(auth.SHA256_SIZE))
             if matches and fast is not None:
                 self._fast_path = True
-                self._decide(accepted=True)
+                self._finish_authentication(accepted=True)
                 return
         # The exchange is the same for a wrong password, an unknown user, and a user without a
         # digest.
         request = encode_auth_more_data(_PERFORM_FULL_AUTHENTICATION)
-        self._reply(request, then=Phase.FULL_AUTH)
+        self._send_auth_packet(request, then=Phase.FULL_AUTH)
 
-    def _full_auth(self, payload: bytes) -> None:
+    def _handle_full_auth(self, payload: bytes) -> None:
         if self._tls:
-            password = auth.cleartext_password(payload)
+            password = auth.parse_cleartext_password(payload)
         elif payload == _REQUEST_PUBLIC_KEY and not self._key_sent:
             # Send the public key only once, so that a client cannot keep requesting it.
             self._key_sent = True
-            self._reply(encode_auth_more_data(self._rsa_key.public_pem), then=Phase.FULL_AUTH)
+            self._send_auth_packet(
+                encode_auth_more_data(self._rsa_key.public_pem), then=Phase.FULL_AUTH
+            )
             return
         else:
             password = auth.decrypt_password(payload, self._greeting.salt, self._rsa_key)
         if password is None:
-            self._decide(accepted=False)
+            self._finish_authentication(accepted=False)
             return
         self.phase = Phase.CHECK_PASSWORD
         self._events.append(CheckPassword(password=password))
 
     def password_checked(self, *, matches: bool) -> None:
         """Continue the login with the result of a CheckPassword event."""
-        self._expect(Phase.CHECK_PASSWORD)
+        self._assert_phase(Phase.CHECK_PASSWORD)
         assert self._account is not None
-        self._decide(accepted=matches and self._account.verifier is not None)
+        self._finish_authentication(accepted=matches and self._account.verifier is not None)
 
-    def _decide(self, *, accepted: bool) -> None:
+    def _finish_authentication(self, *, accepted: bool) -> None:
         assert self._response is not None
         if not accepted:
-            self._refuse(using_password=True)
+            self._refuse_login(using_password=True)
             return
         if not self._passes_through and (refused := programs.refusal(self._response.attributes)):
-            self._refuse(refused, using_password=True)
+            self._refuse_login(refused, using_password=True)
             return
         self.phase = Phase.VERDICT
         self._events.append(
             LoginAccepted(user=self._response.user, database=self._response.database)
         )
 
-    def _refuse(self, error: MySQLError | None = None, *, using_password: bool = False) -> None:
+    def _refuse_login(
+        self, error: MySQLError | None = None, *, using_password: bool = False
+    ) -> None:
         assert self._response is not None
         self.phase = Phase.FAILED
         self._events.append(
@@ -447,24 +455,24 @@ class ServerConnection:
     def compression(self) -> Codec | None:
         """Return the codec for both directions after the login, or None without compression."""
         assert self._response is not None
-        algorithm = algorithm_of(self.capabilities)
+        algorithm = negotiated_algorithm(self.capabilities)
         if algorithm is None:
             return None
         return codec(algorithm, zstd_level=self._response.zstd_level or ZSTD_LEVEL_DEFAULT)
 
     def accept_login(self) -> bytes:
         """Complete the login. Commands follow, in compressed frames if there is `compression`."""
-        self._expect(Phase.VERDICT)
+        self._assert_phase(Phase.VERDICT)
         data = b""
         if self._fast_path:
-            data = self._frame(encode_auth_more_data(_FAST_AUTH_SUCCESS))
-        data += self._frame(encode_ok(info=self._proof()))
+            data = self._frame_payload(encode_auth_more_data(_FAST_AUTH_SUCCESS))
+        data += self._frame_payload(encode_ok(info=self._certificate_proof()))
         self.phase = Phase.COMMAND
         self._reader.payload_bytes_max = COMMAND_PAYLOAD_BYTES_MAX
         self._reader.expected_sequence = 0
         return data
 
-    def _proof(self) -> str:
+    def _certificate_proof(self) -> str:
         """Return the certificate proof as MariaDB 11.4 and later send it, or "" if there can be
         none.
         """
@@ -474,7 +482,7 @@ class ServerConnection:
         assert account is not None
         assert account.verifier is not None
         assert account.verifier.native is not None, "the login used it"
-        return auth.certificate_proof(
+        return auth.build_certificate_proof(
             account.verifier.native, self._greeting.salt, self._fingerprint
         )
 
@@ -487,15 +495,15 @@ class ServerConnection:
         ok = encode_ok(
             affected_rows=affected_rows, status=self.status, warnings=warnings, info=info
         )
-        return self._answer([ok])
+        return self._frame_answer([ok])
 
     def send_eof(self) -> bytes:
         """Return the bytes of an EOF answer, as for COM_SET_OPTION."""
-        return self._answer([encode_eof(self.status)])
+        return self._frame_answer([encode_eof(self.status)])
 
     def send_text(self, text: str) -> bytes:
         """Return the bytes of an answer of bare text, as for COM_STATISTICS."""
-        return self._answer([text.encode()])
+        return self._frame_answer([text.encode()])
 
     def send_result_set(
         self, result: ResultSet, *, binary: bool = False, charset: Charset = UTF8
@@ -509,21 +517,21 @@ class ServerConnection:
             status=self.status,
             binary=binary,
             charset=charset,
-            is_mariadb=version_of(self._greeting.server_version).is_mariadb,
+            is_mariadb=parse_server_version(self._greeting.server_version).is_mariadb,
         )
-        return self._answer(payloads)
+        return self._frame_answer(payloads)
 
     def send_payloads(self, payloads: Iterable[bytes]) -> bytes:
         """Return the bytes of an answer whose payloads another server has encoded."""
-        return self._answer(payloads)
+        return self._frame_answer(payloads)
 
     def send_prepared(self, statement_id: int) -> bytes:
         """Return the bytes of the answer to COM_STMT_PREPARE, with the new statement's id."""
-        return self._answer([encode_prepared(statement_id)])
+        return self._frame_answer([encode_prepare_ok(statement_id)])
 
     def send_nothing(self) -> bytes:
         """Complete a command that gets no answer (COM_STMT_CLOSE)."""
-        return self._answer([])
+        return self._frame_answer([])
 
     def send_error(self, error: MySQLError) -> bytes:
         """Return the bytes of an ERR packet.
@@ -532,16 +540,16 @@ class ServerConnection:
         """
         assert self.phase is not Phase.CLOSED, "nothing may follow the end of a connection"
         before_greeting = self.phase is Phase.GREETING
-        data = self._frame(encode_err(error, with_sqlstate=not before_greeting))
+        data = self._frame_payload(encode_err(error, with_sqlstate=not before_greeting))
         self.phase = Phase.COMMAND if self.phase is Phase.ANSWER else Phase.CLOSED
         return data
 
-    def _answer(self, payloads: Iterable[bytes]) -> bytes:
-        self._expect(Phase.ANSWER)
+    def _frame_answer(self, payloads: Iterable[bytes]) -> bytes:
+        self._assert_phase(Phase.ANSWER)
         payloads = list(payloads)
         self._share.hold(self._reader.buffered + sum(map(len, payloads)))
         self.phase = Phase.COMMAND
-        return b"".join(map(self._frame, payloads))
+        return b"".join(map(self._frame_payload, payloads))
 
     # Binlog dump -------------------------------------------------------------------------------
 
@@ -551,7 +559,7 @@ class ServerConnection:
         With `read_input`, for semi-sync, the client's packets are returned as DumpInput. Otherwise
         they are ignored, as by a MySQL source.
         """
-        self._expect(Phase.ANSWER)
+        self._assert_phase(Phase.ANSWER)
         assert isinstance(command, (BinlogDump, BinlogDumpGtid))
         self.phase = Phase.DUMP
         self._read_dump_input = read_input
@@ -559,42 +567,44 @@ class ServerConnection:
         # which hold a position and a file name.
         self._reader.payload_bytes_max = 1024
         if not read_input:
-            self._reader.take_unread()
+            self._reader.take_unread_bytes()
 
     @property
     def next_sequence(self) -> int:
         """The sequence number of the next packet to send."""
         return self._sequence
 
-    def continue_at(self, sequence: int) -> None:
+    def skip_to_position(self, sequence: int) -> None:
         """Set the number of the next packet after others were sent without this object."""
-        self._expect(Phase.DUMP)
+        self._assert_phase(Phase.DUMP)
         self._sequence = sequence & 0xFF
 
     def end_dump(self) -> bytes:
         """Return the EOF packet that ends a non-blocking dump. Close the connection after it."""
-        self._expect(Phase.DUMP)
-        data = self._frame(encode_eof(self.status))
+        self._assert_phase(Phase.DUMP)
+        data = self._frame_payload(encode_eof(self.status))
         self.phase = Phase.CLOSED
         return data
 
     # Helpers -----------------------------------------------------------------------------------
 
-    def _reply(self, payload: bytes, *, then: Literal[Phase.AUTH_SWITCH, Phase.FULL_AUTH]) -> None:
+    def _send_auth_packet(
+        self, payload: bytes, *, then: Literal[Phase.AUTH_SWITCH, Phase.FULL_AUTH]
+    ) -> None:
         """Send a packet of the login and wait for the client's next one."""
-        self._events.append(Send(data=self._frame(payload)))
+        self._events.append(Send(data=self._frame_payload(payload)))
         self._reader.expected_sequence = self._sequence
         self.phase = then
 
-    def _frame(self, payload: bytes) -> bytes:
+    def _frame_payload(self, payload: bytes) -> bytes:
         data, self._sequence = encode_payload(payload, self._sequence)
         return data
 
-    def _expect(self, phase: Phase) -> None:
+    def _assert_phase(self, phase: Phase) -> None:
         assert self.phase is phase, f"in phase {self.phase}, not {phase}"
 
 
-_WAITS_FOR_DRIVER = frozenset(
+_PHASES_WAITING_FOR_CALLER = frozenset(
     {
         Phase.GREETING,
         Phase.TLS,

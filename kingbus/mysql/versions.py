@@ -5,11 +5,11 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-SOURCE_LISTS: Final = (8, 0, 23)
+MANAGED_SOURCE_LIST_VERSION: Final = (8, 0, 23)
 """The first MySQL version whose replicas can fail over between sources by a managed source list."""
-GREETING_PREFIX: Final = "5.5.5-"
+MARIADB_GREETING_PREFIX: Final = "5.5.5-"
 """MariaDB 10 greets with this before its version, because old replicas read only one digit."""
-_NUMBERS: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
+_VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +29,7 @@ class Version:
         """The release series: the first two numbers of the version."""
         return self.numbers[:2]
 
-    def is_mysql_from(self, *release: int) -> bool:
+    def is_mysql_at_least(self, *release: int) -> bool:
         """Return whether the server is MySQL of this release or a later one; False if unknown."""
         return not self.is_mariadb and self.numbers >= release
 
@@ -43,17 +43,17 @@ class Version:
 
 
 @functools.lru_cache(maxsize=64)
-def version_of(text: str) -> Version:
+def parse_server_version(text: str) -> Version:
     """Parse a server's version string, such as `8.4.6-log`. Any text is accepted; a text without a
     release number gives empty `numbers`.
     """
-    found = _NUMBERS.search(text.removeprefix(GREETING_PREFIX))
+    found = _VERSION_NUMBER_PATTERN.search(text.removeprefix(MARIADB_GREETING_PREFIX))
     return Version(
         numbers=tuple(int(number or 0) for number in found.groups()) if found else (),
         is_mariadb="mariadb" in text.lower(),
     )
 
 
-def flavor_of(version: str) -> str:
+def server_flavor_of(version: str) -> str:
     """Return `mysql` or `mariadb`, according to a server's version string."""
-    return version_of(version).flavor
+    return parse_server_version(version).flavor

@@ -52,11 +52,11 @@ class PayloadFieldReader:
         """Read a string that is preceded by its length as a length-encoded integer."""
         return self.take(self.lenenc_int(field), field)
 
-    def short_bytes(self, field: str) -> bytes:
+    def length_prefixed_bytes(self, field: str) -> bytes:
         """Read a string that is preceded by its length in one byte."""
         return self.take(self.uint(1, field), field)
 
-    def nul_bytes(self, field: str) -> bytes:
+    def nul_terminated_bytes(self, field: str) -> bytes:
         """Read a string up to the next NUL, and skip the NUL."""
         end = self._data.find(b"\0", self._offset)
         if end < 0:
@@ -69,7 +69,7 @@ class PayloadFieldReader:
         """Read a string up to the next NUL, or up to the end if there is none."""
         end = self._data.find(b"\0", self._offset)
         if end >= 0:
-            return self.nul_bytes("string")
+            return self.nul_terminated_bytes("string")
         return self.rest()
 
 
@@ -85,7 +85,7 @@ def lenenc_int(value: int) -> bytes:
     return b"\xfe" + value.to_bytes(8, "little")
 
 
-class Writer:
+class PayloadWriter:
     """Builds a payload from its fields in order; every method returns the writer."""
 
     __slots__ = ("_data",)
@@ -114,14 +114,14 @@ class Writer:
         self._data += value
         return self
 
-    def short_bytes(self, value: bytes) -> Self:
+    def length_prefixed_bytes(self, value: bytes) -> Self:
         """Append a string of at most 255 bytes that is preceded by its length in one byte."""
         assert len(value) <= 0xFF, "too long for its length byte"
         self._data.append(len(value))
         self._data += value
         return self
 
-    def nul_bytes(self, value: bytes) -> Self:
+    def nul_terminated_bytes(self, value: bytes) -> Self:
         """Append a string and a terminating NUL."""
         assert b"\0" not in value, "a NUL inside would end the string early"
         self._data += value

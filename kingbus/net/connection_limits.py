@@ -18,17 +18,17 @@ from kingbus.problems import Problem
 
 _log = log.get_logger("ports")
 
-REFUSALS_MAX = 64
+CONCURRENT_REFUSALS_MAX = 64
 """At most this many clients at a time get an error message; others are just disconnected."""
 REFUSAL_SECONDS_MAX = 2.0
-PAUSE_SECONDS = 0.1
+ACCEPT_RETRY_SECONDS = 0.1
 """Pause after a failed accept, so that the loop does not spin while no file can be opened."""
-REFUSED_SECONDS = 300.0
+REFUSAL_PROBLEM_SECONDS = 300.0
 """How long the status shows a problem after a client was refused."""
-LOG_SECONDS = 60.0
+LOG_INTERVAL_SECONDS = 60.0
 """Minimum time between two log lines about the same problem."""
 
-NO_FILES = frozenset({errno.EMFILE, errno.ENFILE})
+OUT_OF_FILES_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,8 +76,8 @@ class Slot:
         self.limiter.note_authenticated(self)
 
 
-Handler = Callable[[trio.SocketStream, Slot], Awaitable[None]]
-Refuse = Callable[[trio.SocketStream], Awaitable[None]]
+ConnectionHandler = Callable[[trio.SocketStream, Slot], Awaitable[None]]
+RefusalHandler = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 @dataclass(slots=True, eq=False)
@@ -123,7 +123,7 @@ class ConnectionLimiter:
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem if connections were refused recently."""
-        if trio.current_time() < self._refused_at + REFUSED_SECONDS:
+        if trio.current_time() < self._refused_at + REFUSAL_PROBLEM_SECONDS:
             text = f"{self.what} were refused: {len(self)} connections are open"
             yield Problem(code="replicas-refused", text=text)
 
@@ -189,9 +189,9 @@ class ConnectionLimiter:
             waiting = [idle for limiter in limiters for idle in limiter.idle.values()]
         else:
             return True
-        return self._evict(max(waiting, key=len, default=None))
+        return self._close_oldest_idle(max(waiting, key=len, default=None))
 
-    def _evict(self, idle: Mapping[Slot, None] | None) -> bool:
+    def _close_oldest_idle(self, idle: Mapping[Slot, None] | None) -> bool:
         """Close the connection that has waited longest for its client; False if there is none."""
         if not idle:
             return False
@@ -205,21 +205,21 @@ class ConnectionLimiter:
     async def serve(
         self,
         listeners: Iterable[trio.abc.Listener[trio.SocketStream]],
-        handler: Handler,
+        handler: ConnectionHandler,
         *,
-        refuse: Refuse,
+        refuse: RefusalHandler,
         nursery: trio.Nursery,
     ) -> None:
         """Accept until cancelled, then close the listeners. Connections run in `nursery`."""
         async with trio.open_nursery() as accepting:
             for listener in listeners:
-                accepting.start_soon(self._accept, listener, handler, refuse, nursery)
+                accepting.start_soon(self._accept_connections, listener, handler, refuse, nursery)
 
-    async def _accept(
+    async def _accept_connections(
         self,
         listener: trio.abc.Listener[trio.SocketStream],
-        handler: Handler,
-        refuse: Refuse,
+        handler: ConnectionHandler,
+        refuse: RefusalHandler,
         nursery: trio.Nursery,
     ) -> None:
         async with listener:
@@ -227,18 +227,20 @@ class ConnectionLimiter:
                 try:
                     stream = await listener.accept()
                 except OSError as error:
-                    await self._cannot_accept(error)
+                    await self._handle_accept_error(error)
                     continue
-                nursery.start_soon(self._serve_one, stream, handler, refuse)
+                nursery.start_soon(self._serve_connection, stream, handler, refuse)
 
-    async def _cannot_accept(self, error: OSError) -> None:
-        if error.errno in NO_FILES:
-            self._evict(max(self._idle.values(), key=len, default=None))
-        if self._may_log("accept"):
+    async def _handle_accept_error(self, error: OSError) -> None:
+        if error.errno in OUT_OF_FILES_ERRNOS:
+            self._close_oldest_idle(max(self._idle.values(), key=len, default=None))
+        if self._is_log_line_due("accept"):
             _log.error("no connection can be accepted", port=self.what, reason=error.strerror)
-        await trio.sleep(PAUSE_SECONDS)
+        await trio.sleep(ACCEPT_RETRY_SECONDS)
 
-    async def _serve_one(self, stream: trio.SocketStream, handler: Handler, refuse: Refuse) -> None:
+    async def _serve_connection(
+        self, stream: trio.SocketStream, handler: ConnectionHandler, refuse: RefusalHandler
+    ) -> None:
         """Serve one connection until it ends; raises nothing but cancellation."""
         try:
             try:
@@ -261,17 +263,17 @@ class ConnectionLimiter:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _refuse(self, stream: trio.SocketStream, host: str, refuse: Refuse) -> None:
+    async def _refuse(self, stream: trio.SocketStream, host: str, refuse: RefusalHandler) -> None:
         metrics.CONNECTIONS_REFUSED.labels(self.what).inc()
         self._refused_at = trio.current_time()
-        if self._may_log("refuse"):
+        if self._is_log_line_due("refuse"):
             _log.warning(
                 "connections are refused: too many are open",
                 port=self.what,
                 host=host,
                 connections=len(self),
             )
-        if self._refusing >= REFUSALS_MAX:
+        if self._refusing >= CONCURRENT_REFUSALS_MAX:
             return
         self._refusing += 1
         try:
@@ -280,11 +282,11 @@ class ConnectionLimiter:
         finally:
             self._refusing -= 1
 
-    def _may_log(self, what: str) -> bool:
+    def _is_log_line_due(self, what: str) -> bool:
         now = trio.current_time()
         if now < self._logged.get(what, now):
             return False
-        self._logged[what] = now + LOG_SECONDS
+        self._logged[what] = now + LOG_INTERVAL_SECONDS
         return True
 
 

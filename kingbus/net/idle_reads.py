@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-READS_MAX: Final = 32
+CONSECUTIVE_READS_MAX: Final = 32
 """The most reads in a row before trio's own loop runs. While these sockets stay readable, trio's
 other sockets are not served.
 """
@@ -46,13 +46,13 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
         self._readers: dict[int, _IdleReader] = {}
         self._poll = select.poll()
-        self._foreign = _epoll_descriptors()
+        self._foreign = _list_epoll_descriptors()
         self._has_task = False
         self.is_usable = False
         """Whether trio's epoll descriptor was found. Without it, trio sleeps by itself."""
 
     def start_clock(self) -> None:
-        own = _epoll_descriptors() - self._foreign
+        own = _list_epoll_descriptors() - self._foreign
         if len(own) == 1:
             self._poll.register(own.pop(), select.POLLIN)
             trio.lowlevel.add_instrument(self)
@@ -70,7 +70,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
             return deadline - self.current_time()
         until = min(deadline - self._offset, perf_counter() + _SLEEP_SECONDS_MAX)
         self._has_task, reads = False, 0
-        while reads < READS_MAX and (seconds := until - perf_counter()) > 0:
+        while reads < CONSECUTIVE_READS_MAX and (seconds := until - perf_counter()) > 0:
             watch.before_io_wait(seconds)
             ready, before = self._poll.poll(seconds * 1000), reads
             watch.after_io_wait(seconds)
@@ -132,7 +132,7 @@ async def wait_readable(descriptor: int, read: Callable[[], bool]) -> bool:
     return True
 
 
-def _epoll_descriptors() -> set[int]:
+def _list_epoll_descriptors() -> set[int]:
     found = set()
     for link in Path("/proc/self/fd").glob("*"):
         with contextlib.suppress(OSError):

@@ -15,20 +15,20 @@ from pathlib import Path
 from typing import Self
 
 from kingbus.errors import KingbusError
-from kingbus.net.connection_limits import NO_FILES, Limits
+from kingbus.net.connection_limits import OUT_OF_FILES_ERRNOS, Limits
 
 RESERVED_FILES = 192
 """The open files that are reserved for the node itself: 64 for the database, 32 for readers of the
 log, and the rest for connections to peers, source and archive.
 """
 
-REPLICAS_MAX = 4096
+REPLICA_CONNECTIONS_MAX = 4096
 """The most replica connections: four times the largest known setup. Each needs about 100 KiB."""
 # The peer port accepts this many connections, far more than the largest cluster of 64 members
 # needs.
-PEERS_MAX = 1024
-ADMIN_MAX = 1024
-METRICS_MAX = 256
+PEER_CONNECTIONS_MAX = 1024
+ADMIN_CONNECTIONS_MAX = 1024
+METRICS_CONNECTIONS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,11 +50,11 @@ class PortLimits:
         # Each replica needs two files: its connection, and the segment that is being sent.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
-            replicas=Limits.of(min(REPLICAS_MAX, replicas)),
+            replicas=Limits.of(min(REPLICA_CONNECTIONS_MAX, replicas)),
             all_replicas=Limits.of(replicas),
-            peers=Limits.of(max(4, min(PEERS_MAX, free // 10))),
-            admin=_http_limits(max(4, min(ADMIN_MAX, free // 10))),
-            metrics=_http_limits(max(2, min(METRICS_MAX, free // 20))),
+            peers=Limits.of(max(4, min(PEER_CONNECTIONS_MAX, free // 10))),
+            admin=_http_limits(max(4, min(ADMIN_CONNECTIONS_MAX, free // 10))),
+            metrics=_http_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 20))),
         )
 
     @classmethod
@@ -70,7 +70,7 @@ def _http_limits(total: int) -> Limits:
     return Limits(total=total, each_address=max(1, total * 3 // 4), unauthenticated=total)
 
 
-def raise_limit() -> int:
+def raise_open_files_limit() -> int:
     """Raise this process's limit of open files to its maximum, as mysqld does, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
@@ -89,7 +89,7 @@ def limit() -> int:
     return _finite_limit(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
-def opened() -> int | None:
+def count_open_files() -> int | None:
     """Count this process's open files, or return None if unknown. Blocks for milliseconds."""
     try:
         return sum(1 for _ in Path("/proc/self/fd").iterdir())
@@ -104,7 +104,11 @@ def _finite_limit(limit: int) -> int:
 def add_open_files_hint(error: BaseException) -> None:
     """Add a hint to an error caused by too few open files; its message may blame the disk."""
     cause = error.__cause__
-    if isinstance(error, KingbusError) and isinstance(cause, OSError) and cause.errno in NO_FILES:
+    if (
+        isinstance(error, KingbusError)
+        and isinstance(cause, OSError)
+        and cause.errno in OUT_OF_FILES_ERRNOS
+    ):
         error.hint = (
             "the limit of open files is reached, the disk is fine: raise it (ulimit -n, "
             "LimitNOFILE of systemd, fs.file-max), then start this member again"

@@ -11,9 +11,9 @@ import socket
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 
-BACKLOG = 0xFFFF
+LISTEN_BACKLOG = 0xFFFF
 """Connections that may wait to be accepted; the system lowers it to its own limit."""
 
 
@@ -55,7 +55,7 @@ def bind(address: Address, *, what: str) -> socket.socket:
 def start_listening(opened: socket.socket, address: Address, *, what: str) -> None:
     """Let a bound socket accept; it is closed if that fails. Raises ListenError."""
     try:
-        opened.listen(BACKLOG)
+        opened.listen(LISTEN_BACKLOG)
     except OSError as error:
         opened.close()
         raise _listen_error(address, error, what) from error
@@ -68,7 +68,7 @@ async def open_listeners(address: Address) -> list[trio.SocketListener]:
     """
     host = None if address.host == "*" else address.host
     try:
-        return await trio.open_tcp_listeners(address.port, host=host, backlog=BACKLOG)
+        return await trio.open_tcp_listeners(address.port, host=host, backlog=LISTEN_BACKLOG)
     except (OSError, UnicodeError) as error:
         raise _listen_error(address, error) from error
 
@@ -82,6 +82,6 @@ def bound_address(opened: socket.socket) -> Address:
 def _listen_error(address: Address, error: OSError | UnicodeError, what: str = "") -> ListenError:
     prefix = f"{what}: " if what else ""
     if isinstance(error, UnicodeError):
-        return ListenError(f"{prefix}listen on {address}: {IMPOSSIBLE_HOST}")
+        return ListenError(f"{prefix}listen on {address}: {INVALID_HOST_MESSAGE}")
     kind = AddressInUseError if error.errno == errno.EADDRINUSE else ListenError
     return kind(f"{prefix}listen on {address}: {(error.strerror or str(error)).lower()}")

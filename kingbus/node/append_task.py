@@ -5,8 +5,8 @@ durable. The same task truncates the log and installs snapshots (`compaction`), 
 happens during a write. On a full disk the task waits for space and delivers nothing. This module
 must not depend on the core, or on who gets the responses.
 
-While the task is idle, `write_steady` writes single entries without it. The task takes over if such
-a write fails, or if other work arrives before a slow write has ended
+While the task is idle, `write_single_entry` writes single entries without it. The task takes over
+if such a write fails, or if other work arrives before a slow write has ended
 (decisions/0044-the-steady-path.md).
 """
 
@@ -29,13 +29,13 @@ from kingbus.raft.types import Entry, HardState, Message, Snapshot
 from kingbus.storage.errors import NoRoomError
 from kingbus.storage.log import LogWrite
 
-IDLE_SECONDS = 1.0
+LOG_IDLE_SECONDS = 1.0
 """After this many seconds without a write, the Raft log marks its end on disk (`Log.note_idle`)."""
 
 
 _T = TypeVar("_T")
 
-Install = Callable[[Snapshot, Callable[[], Awaitable[None]]], Awaitable[None]]
+SnapshotInstaller = Callable[[Snapshot, Callable[[], Awaitable[None]]], Awaitable[None]]
 """A function that installs a snapshot: it replaces log, state and membership. It must call its
 second argument to replace the log.
 """
@@ -68,7 +68,7 @@ class AppendTask:
         compaction: LogCompaction,
         runner: Runner,
         recorded: HardState,
-        install: Install,
+        install: SnapshotInstaller,
         deliver: Callable[[Sequence[Message]], None],
         room: DiskSpace | None = None,
         writer: Writer | None = None,
@@ -115,14 +115,14 @@ class AppendTask:
         began = self._write_began
         return self._write_seconds if began is None else trio.current_time() - began
 
-    def _end_write(self) -> None:
+    def _record_write_duration(self) -> None:
         self._write_seconds, self._write_began = self.write_seconds, None
 
     def put(self, message: Message) -> None:
         """Queue a message of the Raft core whose entries, vote or snapshot must be written to the
         log.
         """
-        if self._is_waiting and not self._work.is_set() and self._adds_nothing(message):
+        if self._is_waiting and not self._work.is_set() and self._has_only_hard_state(message):
             hard_state = HardState(message.term, message.vote, message.commit)
             if (hard_state.term, hard_state.vote) == (self._saved.term, self._saved.vote):
                 # Only the commit index has changed, which is the usual case at a tick. Keep the
@@ -133,7 +133,7 @@ class AppendTask:
         self._queue.append(message)
         self._wake()
 
-    def _adds_nothing(self, message: Message) -> bool:
+    def _has_only_hard_state(self, message: Message) -> bool:
         """Return whether `message` carries nothing but Raft's term, vote and commit index.
 
         While a slow write is running, the Raft core repeats that write's response. Such a repeated
@@ -148,7 +148,7 @@ class AppendTask:
         self.is_idle = False
         self._work.set()
 
-    def write_steady(
+    def write_single_entry(
         self,
         entry: Entry,
         hard_state: HardState,
@@ -163,13 +163,13 @@ class AppendTask:
         writer = self._writer
         assert self.is_idle and writer is not None
         self._latest = hard_state
-        if not writer.run(self._log.write_steady, entry, hard_state):
+        if not writer.run(self._log.write_single_entry, entry, hard_state):
             self._late = _LateWrite(entry, hard_state, responses(), resume)
             self._writing_since, self.is_idle = time.perf_counter(), False
             self._write_began = trio.current_time()
-            writer.when_ended(partial(self._complete_late_write, self._late))
+            writer.call_when_write_ends(partial(self._complete_late_write, self._late))
             return False
-        self._log.publish_steady(entry, hard_state)
+        self._log.publish_single_entry(entry, hard_state)
         self._saved, self._write_seconds = hard_state, 0.0
         self._steady_seconds += (writer.seconds,)
         return True
@@ -188,18 +188,18 @@ class AppendTask:
             return
         self._late, self._writing_since, self.is_idle = None, None, True
         try:
-            self._publish(late)
+            self._publish_late_write(late)
             if not late.resume():
                 self._deliver(late.responses)
         except Exception as error:  # noqa: BLE001  # the task raises it
             self._failure = error
             self._wake()
 
-    def _publish(self, late: _LateWrite) -> None:
+    def _publish_late_write(self, late: _LateWrite) -> None:
         assert self._writer is not None
-        self._log.publish_steady(late.entry, late.hard_state)
+        self._log.publish_single_entry(late.entry, late.hard_state)
         self._saved = late.hard_state
-        self._end_write()
+        self._record_write_duration()
         self._steady_seconds.append(self._writer.seconds)
 
     def tick(self) -> None:
@@ -215,9 +215,9 @@ class AppendTask:
             # Wake the task, which is waiting without a deadline, so that it picks up the new idle
             # deadline.
             self._wake()
-        self._idle_at = trio.current_time() + IDLE_SECONDS
+        self._idle_at = trio.current_time() + LOG_IDLE_SECONDS
 
-    def recheck_room(self) -> None:
+    def recheck_disk_space(self) -> None:
         """Have the log check for free disk space again, after the current write."""
         self._rechecks_room = True
         self._wake()
@@ -237,17 +237,17 @@ class AppendTask:
                     raise self._failure
                 self._work = trio.Event()
                 if self._late is not None:
-                    await self._finish(self._late)
+                    await self._finish_late_write(self._late)
                     self._late = None
                 if self._queue:
-                    await self._append()
+                    await self._write_queued_messages()
                 if self._compaction.is_to_be_cut:
                     await self._retry_on_full_disk(self._compaction.cut)
                 # Check the free disk space here, because a busy follower never reaches the idle
                 # check.
                 if self._rechecks_room:
                     self._rechecks_room = False
-                    await self._write_idle()
+                    await self._flush_when_idle()
         finally:
             self.is_idle = self._is_waiting = False
             if self._late is not None and self._late.is_running:
@@ -257,7 +257,7 @@ class AppendTask:
                     await self._wait_for_writer(self._late)
 
     async def _wait_for_work(self) -> None:
-        self._idle_at = trio.current_time() + IDLE_SECONDS
+        self._idle_at = trio.current_time() + LOG_IDLE_SECONDS
         if self._queue:
             self._work.set()
         while True:
@@ -269,9 +269,9 @@ class AppendTask:
                 return
             if trio.current_time() >= self._idle_at:
                 self._idle_at = math.inf
-                await self._write_idle()
+                await self._flush_when_idle()
 
-    async def _append(self) -> None:
+    async def _write_queued_messages(self) -> None:
         gathered = gather(self._queue, self._saved)
         if gathered.hard_state is not None:
             self._latest = gathered.hard_state
@@ -288,7 +288,7 @@ class AppendTask:
         # Send the responses only now, because they promise that the write is on disk.
         self._deliver(gathered.responses)
 
-    async def _finish(self, late: _LateWrite) -> None:
+    async def _finish_late_write(self, late: _LateWrite) -> None:
         error = await self._wait_for_writer(late)
         if isinstance(error, NoRoomError):
             await self._write(LogWrite(entries=[late.entry], hard_state=late.hard_state))
@@ -302,13 +302,13 @@ class AppendTask:
         error = await self._runner(self._writer.finish)
         late.is_running, self._writing_since = False, None
         if error is None:
-            self._publish(late)
+            self._publish_late_write(late)
         return error
 
     async def _write(self, write: LogWrite) -> None:
         self._write_began = trio.current_time()
         seconds = await self._retry_on_full_disk(lambda: self._runner(self._timed_write, write))
-        self._end_write()
+        self._record_write_duration()
         metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._log.publish(write)
         if write.hard_state is not None:
@@ -321,26 +321,26 @@ class AppendTask:
             except NoRoomError as error:
                 if self._room is None:
                     raise
-                await self._room.for_log(error)
+                await self._room.wait_for_log_space(error)
 
     def _timed_write(self, write: LogWrite) -> float:
-        with self._writing():
+        with self._track_write_time():
             self._log.write(write)
             return self.writing_seconds
 
-    def _note_idle(self) -> None:
-        with self._writing():
+    def _mark_log_idle(self) -> None:
+        with self._track_write_time():
             self._log.note_idle()
 
     @contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _track_write_time(self) -> Iterator[None]:
         self._writing_since = time.perf_counter()
         try:
             yield
         finally:
             self._writing_since = None
 
-    async def _write_idle(self) -> None:
+    async def _flush_when_idle(self) -> None:
         if self._latest != self._saved:
             await self._write(LogWrite(hard_state=self._latest))
-        await self._runner(self._note_idle)
+        await self._runner(self._mark_log_idle)

@@ -15,7 +15,7 @@ from kingbus.node.copy_gate import CopyGate
 from kingbus.node.machine import DiskSpace, StateMachine
 from kingbus.raft.types import Entry, Message
 
-APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
+APPLY_GROUP_ENTRIES_MAX, APPLY_GROUP_BYTES_MAX = 128, 4 << 20
 """The most entries and bytes that are applied in one iteration of the event loop. Applying takes
 about 0.1 ms per entry and a few ms per megabyte.
 """
@@ -63,24 +63,24 @@ class ApplyTask:
         """Apply queued entries until cancelled. Raises the errors of the state machine."""
         while True:
             await self._work.wait()
-            await self._do_postponed()
+            await self._finish_postponed_work()
             while self._queue:
                 message = self._queue.popleft()
                 for entries in _split_into_groups(message.entries, self._weigh):
                     if entries[0] is not message.entries[0]:
                         await trio.lowlevel.checkpoint()
-                        await self._do_postponed()
-                    await self._wait_writable()
+                        await self._finish_postponed_work()
+                    await self._wait_until_state_writable()
                     if entries[-1].index > self._applied():
                         self._apply(entries)
                     # Entries that a snapshot has covered are skipped. Report to the core without
                     # yielding, so that it knows everything that other tasks see as applied.
                 self._deliver(message.responses)
                 await trio.lowlevel.checkpoint()
-                await self._do_postponed()
+                await self._finish_postponed_work()
             self._work, self.is_idle = trio.Event(), True
 
-    async def _wait_writable(self) -> None:
+    async def _wait_until_state_writable(self) -> None:
         """Wait until the disk has space, and no copy or snapshot is replacing the state."""
         if self._gate is not None:
             await self._gate.wait_to_apply()
@@ -88,9 +88,9 @@ class ApplyTask:
             await self._room.for_state()
         await self._compaction.wait_installed()
 
-    async def _do_postponed(self) -> None:
+    async def _finish_postponed_work(self) -> None:
         while self._machine.has_postponed:
-            await self._wait_writable()
+            await self._wait_until_state_writable()
             self._machine.do_postponed()
             await trio.lowlevel.checkpoint()
 
@@ -101,7 +101,7 @@ def _split_into_groups(
     """Split the entries into groups, each small enough for one iteration of the event loop."""
     first = size = 0
     for at, entry in enumerate(entries):
-        if at - first >= APPLY_ENTRIES or size >= APPLY_BYTES:
+        if at - first >= APPLY_GROUP_ENTRIES_MAX or size >= APPLY_GROUP_BYTES_MAX:
             yield entries[first:at]
             first, size = at, 0
         size += weigh(entry)

@@ -34,8 +34,8 @@ from kingbus.node.machine import Runner
 from kingbus.pb import record_pb2
 from kingbus.raft.types import HardState
 from kingbus.storage.directory import DataDirectory, Identity
-from kingbus.storage.layout import FORGOT_FILE, JOINED_FILE, REMOVED_FILE
-from kingbus.texts import shell_arguments
+from kingbus.storage.layout import JOINED_MEMBERS_FILE, LOST_LOG_MARKER_FILE, REMOVED_MARKER_FILE
+from kingbus.texts import format_shell_arguments
 from kingbus.transport.errors import TransportError
 
 JOIN_SECONDS_MAX = 10.0
@@ -43,7 +43,7 @@ JOIN_SECONDS_MAX = 10.0
 change that added it."""
 _JOIN_PAUSE_SECONDS = 0.25
 
-Ask = Callable[[str], Awaitable[ClusterAnswer]]
+ClusterQuery = Callable[[str], Awaitable[ClusterAnswer]]
 """A function that asks the member at a URL about its cluster. It raises a TransportError."""
 
 
@@ -111,7 +111,7 @@ class BootstrapResult:
     requires_tls: bool = False
 
 
-async def _nothing_to_do(_prepared: BootstrapResult) -> None:
+async def _admit_without_key(_prepared: BootstrapResult) -> None:
     pass
 
 
@@ -131,7 +131,7 @@ def decide(
     received any entry joins again. A member that `asked_to_join` never starts a new cluster. Raises
     RestartError, BootstrapError, MemberRemovedError and MembershipError.
     """
-    check_owner(config.name, identity, is_removed=is_removed)
+    check_directory_owner(config.name, identity, is_removed=is_removed)
     if has_log:
         if identity is None:
             raise RestartError(
@@ -164,7 +164,7 @@ def decide(
     return decision
 
 
-def check_owner(name: str, identity: Identity | None, *, is_removed: bool) -> None:
+def check_directory_owner(name: str, identity: Identity | None, *, is_removed: bool) -> None:
     """Raise MemberRemovedError or RestartError unless the member can use this directory."""
     if is_removed:
         raise MemberRemovedError(f"{name} was removed from the cluster")
@@ -201,8 +201,8 @@ async def prepare(
     *,
     members: record_pb2.Members | None,
     runner: Runner,
-    ask: Ask = ask_cluster,
-    admit: Callable[[BootstrapResult], Awaitable[None]] = _nothing_to_do,
+    ask: ClusterQuery = ask_cluster,
+    admit: Callable[[BootstrapResult], Awaitable[None]] = _admit_without_key,
 ) -> BootstrapResult:
     """Decide how to start, check that with the peers, and write the member's identity.
 
@@ -210,10 +210,10 @@ async def prepare(
     the cluster key that a joining node needs before the other members accept it. The identity is
     written only after all checks. Raises the same errors as `decide`.
     """
-    if (directory.path / FORGOT_FILE).exists():
+    if (directory.path / LOST_LOG_MARKER_FILE).exists():
         raise forgotten(config.name, "the log", took_part_again=True)
     torn, identity = directory.has_torn_log, directory.identity
-    joined = joined_cluster(directory)
+    joined = read_joined_membership(directory)
     decision = decide(
         config,
         identity=identity,
@@ -222,34 +222,34 @@ async def prepare(
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=is_marked_removed(directory),
         joined=joined,
-        asked_to_join=(directory.path / JOINED_FILE).exists(),
+        asked_to_join=(directory.path / JOINED_MEMBERS_FILE).exists(),
     )
     if members is not None and not isinstance(decision, Restart):
         raise RestartError(
             "the data directory has a member's database, but its log is empty",
-            hint=f"Restore the log, or replace the member: {_replace_command(config.name)}",
+            hint=f"Restore the log, or replace the member: {_member_replace_command(config.name)}",
         )
-    answers = await ask_all(config.others, ask) if isinstance(decision, Start) else {}
-    if isinstance(decision, Start) and _has_successor(decision.member, answers):
+    answers = await ask_all_members(config.others, ask) if isinstance(decision, Start) else {}
+    if isinstance(decision, Start) and _was_replaced_in_cluster(decision.member, answers):
         decision, config = Join(via=tuple(answers)), replace(config, lists_all=False)
     match decision:
         case Start():
-            prepared = await _start(config, decision, ask, answers, torn=torn)
+            prepared = await _prepare_new_cluster(config, decision, ask, answers, torn=torn)
         case Join():
             # Do not compare with initial-cluster, which may lack a node that joined with a token.
             if joined is not None:
                 config = replace(config, lists_all=False)
-            prepared = await _join(config, decision, ask, identity)
+            prepared = await _prepare_join(config, decision, ask, identity)
             assert prepared.foreseen is not None
             await admit(prepared)
-            await runner(_write_joined, directory, prepared.foreseen)
+            await runner(_store_joined_membership, directory, prepared.foreseen)
         case Restart():
-            return await _restart(config, decision, members, joined, ask)
+            return await _prepare_restart(config, decision, members, joined, ask)
     await runner(directory.set_identity, prepared.identity)
     return prepared
 
 
-def _identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0) -> Identity:
+def _build_identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0) -> Identity:
     return Identity(
         name=name,
         member_id=member.id,
@@ -259,7 +259,7 @@ def _identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0
     )
 
 
-def _has_successor(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool:
+def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool:
     """Return whether a running cluster has a member of this name and URL under another id."""
     for answer in answers.values():
         known = answer.cluster.named(member.name)
@@ -270,10 +270,10 @@ def _has_successor(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool
     return False
 
 
-async def _start(
+async def _prepare_new_cluster(
     config: BootstrapConfig,
     decision: Start,
-    ask: Ask,
+    ask: ClusterQuery,
     answers: Mapping[str, ClusterAnswer],
     *,
     torn: bool,
@@ -285,14 +285,14 @@ async def _start(
     """
     cluster, member = decision.cluster, decision.member
     own = normalize_urls([config.peer_url])[0]
-    for url in await ask_all([each for each in member.peer_urls if each != own], ask):
+    for url in await ask_all_members([each for each in member.peer_urls if each != own], ask):
         raise BootstrapError(
             f"initial-cluster gives {url} to {config.name}, but another node answers there",
             hint="Give every node its own name, in `name` and in initial-cluster.",
         )
     for url, answer in answers.items():
         theirs = answer.cluster
-        _check_key(config, url, answer)
+        _check_cluster_key_matches(config, url, answer)
         if theirs.cluster_id != cluster.cluster_id:
             raise BootstrapError(
                 f"{url} belongs to cluster {theirs.cluster_id:x} (members: "
@@ -306,7 +306,7 @@ async def _start(
             raise forgotten(config.name, url)
     return BootstrapResult(
         path="start",
-        identity=_identity(config.name, member, cluster),
+        identity=_build_identity(config.name, member, cluster),
         cluster=cluster.emptied(),
         bootstrap=cluster.members,
         # This is the membership that results from the bootstrap entries, one for each member.
@@ -314,8 +314,8 @@ async def _start(
     )
 
 
-async def _join(
-    config: BootstrapConfig, decision: Join, ask: Ask, identity: Identity | None
+async def _prepare_join(
+    config: BootstrapConfig, decision: Join, ask: ClusterQuery, identity: Identity | None
 ) -> BootstrapResult:
     """Ask the members until one lists this node, and return how the node joins.
 
@@ -324,9 +324,9 @@ async def _join(
     problem = "no member of initial-cluster answers"
     with trio.move_on_after(JOIN_SECONDS_MAX):
         while True:
-            answers = await ask_all(decision.via, ask)
+            answers = await ask_all_members(decision.via, ask)
             for url, answer in answers.items():
-                _check_key(config, url, answer)
+                _check_cluster_key_matches(config, url, answer)
                 if identity is not None:
                     _check_not_removed(identity.name, identity.member_id, url, answer)
             if answers:
@@ -343,12 +343,12 @@ async def _join(
                 member = cluster.named(config.name)
                 if member is not None and normalize_url(config.peer_url) in member.peer_urls:
                     _check_never_took_part(member, answers)
-                problem = join_problem(config, cluster)
+                problem = describe_join_mismatch(config, cluster)
                 if not problem:
                     assert member is not None
                     return BootstrapResult(
                         path="join",
-                        identity=_identity(
+                        identity=_build_identity(
                             config.name, member, cluster, origin_id=newest.origin_id
                         ),
                         cluster=cluster.emptied(),
@@ -364,7 +364,7 @@ async def _join(
     raise BootstrapError(f"cannot join: {problem}")
 
 
-def _check_key(config: BootstrapConfig, url: str, answer: ClusterAnswer) -> None:
+def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: ClusterAnswer) -> None:
     """Raise BootstrapError if the configured key is not the cluster's.
 
     Checked before anything is written, because a member that cannot open sealed passwords stops,
@@ -393,7 +393,7 @@ def _check_never_took_part(member: Member, answers: Mapping[str, ClusterAnswer])
             raise forgotten(member.name, url)
 
 
-def join_problem(config: BootstrapConfig, cluster: Cluster) -> str:
+def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
     """Describe how the configuration differs from the cluster to join, or return "" if it fits."""
     own = normalize_urls([config.peer_url])[0]
     member = cluster.named(config.name)
@@ -409,11 +409,11 @@ def join_problem(config: BootstrapConfig, cluster: Cluster) -> str:
         )
     # A node that replaces a member reuses that member's initial-cluster, which may be outdated.
     if config.lists_all and config.name not in cluster.removed_names:
-        problems += _differences(config, cluster)
+        problems += _initial_cluster_differences(config, cluster)
     return "; ".join(problems)
 
 
-def _differences(config: BootstrapConfig, cluster: Cluster) -> list[str]:
+def _initial_cluster_differences(config: BootstrapConfig, cluster: Cluster) -> list[str]:
     """Return one message for each difference between initial-cluster and the real membership."""
     problems = []
     named = {name: normalize_urls(urls) for name, urls in config.initial_cluster}
@@ -435,12 +435,12 @@ def _differences(config: BootstrapConfig, cluster: Cluster) -> list[str]:
     return problems
 
 
-async def _restart(
+async def _prepare_restart(
     config: BootstrapConfig,
     decision: Restart,
     members: record_pb2.Members | None,
     joined: Cluster | None,
-    ask: Ask,
+    ask: ClusterQuery,
 ) -> BootstrapResult:
     identity = decision.identity
     notes = ["there is a log on disk, so initial-cluster and initial-cluster-state are ignored"]
@@ -462,7 +462,7 @@ async def _restart(
     own = cluster.get(identity.member_id)
     url = normalize_urls([config.peer_url])[0]
     if own is not None and url not in own.peer_urls:
-        await _check_moved(identity, url, own, cluster, ask)
+        await _check_peer_url_was_updated(identity, url, own, cluster, ask)
         notes.append(f"peer-url {url} was set in the cluster while this member was down")
     return BootstrapResult(
         path="restart",
@@ -473,12 +473,12 @@ async def _restart(
     )
 
 
-def _write_joined(directory: DataDirectory, cluster: Cluster) -> None:
+def _store_joined_membership(directory: DataDirectory, cluster: Cluster) -> None:
     """Store the membership of the joined cluster, until the log has one. Blocks."""
-    directory.write_file(JOINED_FILE, cluster.to_record().SerializeToString())
+    directory.write_file(JOINED_MEMBERS_FILE, cluster.to_record().SerializeToString())
 
 
-def joined_cluster(directory: DataDirectory) -> Cluster | None:
+def read_joined_membership(directory: DataDirectory) -> Cluster | None:
     """Read the membership that was stored when this node joined.
 
     Returns None if there is none, or if the directory's member is not in it. The file is not
@@ -489,7 +489,7 @@ def joined_cluster(directory: DataDirectory) -> Cluster | None:
     if identity is None:
         return None
     try:
-        record = record_pb2.Members.FromString((directory.path / JOINED_FILE).read_bytes())
+        record = record_pb2.Members.FromString((directory.path / JOINED_MEMBERS_FILE).read_bytes())
         cluster = Cluster.from_record(record)
     except (OSError, ValueError, DecodeError, KingbusError):
         return None
@@ -497,25 +497,25 @@ def joined_cluster(directory: DataDirectory) -> Cluster | None:
     return cluster if fits else None
 
 
-async def _check_moved(
-    identity: Identity, url: str, own: Member, cluster: Cluster, ask: Ask
+async def _check_peer_url_was_updated(
+    identity: Identity, url: str, own: Member, cluster: Cluster, ask: ClusterQuery
 ) -> None:
     """Raise RestartError unless a peer confirms that this member's peer URL was changed to
     `url`.
     """
     others = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
-    for answer in (await ask_all(others, ask)).values():
+    for answer in (await ask_all_members(others, ask)).values():
         known = answer.cluster.get(identity.member_id)
         if answer.cluster.cluster_id == identity.cluster_id and known and url in known.peer_urls:
             return
     raise RestartError(
         f"peer-url is {url}, but the cluster knows {identity.name} at {', '.join(own.peer_urls)}",
         hint="Tell the cluster first: kingbus member update "
-        f"{shell_arguments(identity.name, peer_url=url)}",
+        f"{format_shell_arguments(identity.name, peer_url=url)}",
     )
 
 
-async def ask_all(urls: Sequence[str], ask: Ask) -> dict[str, ClusterAnswer]:
+async def ask_all_members(urls: Sequence[str], ask: ClusterQuery) -> dict[str, ClusterAnswer]:
     """Ask the members at `urls` concurrently, and return the answers that arrive, by URL."""
     answers: dict[str, ClusterAnswer] = {}
 
@@ -531,8 +531,12 @@ async def ask_all(urls: Sequence[str], ask: Ask) -> dict[str, ClusterAnswer]:
     return answers
 
 
-async def check_not_stale(
-    prepared: BootstrapResult, hard_state: HardState, last_index: int, *, ask: Ask = ask_cluster
+async def check_log_not_stale(
+    prepared: BootstrapResult,
+    hard_state: HardState,
+    last_index: int,
+    *,
+    ask: ClusterQuery = ask_cluster,
 ) -> None:
     """Raise StaleDirectoryError if this member acknowledged entries that its log does not have.
 
@@ -541,7 +545,7 @@ async def check_not_stale(
     """
     own = prepared.identity.member_id
     urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]
-    for url, answer in (await ask_all(urls, ask)).items():
+    for url, answer in (await ask_all_members(urls, ask)).items():
         if answer.cluster.cluster_id != prepared.identity.cluster_id:
             continue
         known = answer.acknowledged.get(own, (0, 0))
@@ -559,7 +563,7 @@ def _member_names(cluster: Cluster) -> str:
 
 def is_marked_removed(directory: DataDirectory) -> bool:
     """Return whether the directory is marked as belonging to a removed member."""
-    return (directory.path / REMOVED_FILE).exists()
+    return (directory.path / REMOVED_MARKER_FILE).exists()
 
 
 def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> BootstrapError:
@@ -573,20 +577,20 @@ def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> Boots
         f"{teller} says that {name} has taken part in the cluster before, but its data directory"
         f" {'was' if took_part_again else 'is'} empty",
         hint=f"It has forgotten its votes, so it needs a new id. {condition} this at another "
-        f"member, then start the node again: {_replace_command(name)}",
+        f"member, then start the node again: {_member_replace_command(name)}",
     )
 
 
-def _replace_command(name: str) -> str:
-    return f"kingbus member replace {shell_arguments(name)}"
+def _member_replace_command(name: str) -> str:
+    return f"kingbus member replace {format_shell_arguments(name)}"
 
 
-def mark_forgotten(directory: DataDirectory) -> None:
+def mark_data_lost(directory: DataDirectory) -> None:
     """Mark the data directory of a member that has lost its Raft log, so that it refuses to start
     until it is replaced. Blocks.
     """
     note = {"found": datetime.now(tz=UTC).isoformat(timespec="seconds")}
-    directory.write_file(FORGOT_FILE, (json.dumps(note) + "\n").encode())
+    directory.write_file(LOST_LOG_MARKER_FILE, (json.dumps(note) + "\n").encode())
 
 
 def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
@@ -597,4 +601,4 @@ def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
         "removed": datetime.now(tz=UTC).isoformat(timespec="seconds"),
         "told_by": f"{told_by:x}",
     }
-    directory.write_file(REMOVED_FILE, (json.dumps(note) + "\n").encode())
+    directory.write_file(REMOVED_MARKER_FILE, (json.dumps(note) + "\n").encode())

@@ -30,7 +30,7 @@ NO_OP_CHANGE = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0
 operations would not do, because that means "leave the joint configuration".
 """
 
-_TYPES = {
+_CONF_CHANGE_TYPES = {
     ChangeKind.PROMOTE: ConfChangeType.ADD_NODE,
     ChangeKind.REMOVE: ConfChangeType.REMOVE_NODE,
     ChangeKind.UPDATE: ConfChangeType.UPDATE_NODE,
@@ -53,7 +53,7 @@ def to_conf_change(change: MemberChange) -> ConfChangeV2:
         learner = member.learner
         kind = ConfChangeType.ADD_LEARNER_NODE if learner else ConfChangeType.ADD_NODE
     else:
-        kind = _TYPES[change.kind]
+        kind = _CONF_CHANGE_TYPES[change.kind]
     return ConfChangeV2(changes=(ConfChangeSingle(kind, member.id),), context=context)
 
 
@@ -66,9 +66,9 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
     if not operations or operations == NO_OP_CHANGE.changes:
         return None
     if len(operations) > 1:
-        return _replacement(operations, change.context)
+        return _parse_replacement(operations, change.context)
     operation = operations[0]
-    member = _member(change.context, operation.node_id)
+    member = _parse_member_context(change.context, operation.node_id)
     match operation.type:
         case ConfChangeType.REMOVE_NODE:
             return MemberChange(kind=ChangeKind.REMOVE, member=member)
@@ -83,12 +83,12 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
 
-def _replacement(operations: Sequence[ConfChangeSingle], context: bytes) -> MemberChange:
+def _parse_replacement(operations: Sequence[ConfChangeSingle], context: bytes) -> MemberChange:
     kinds = [operation.type for operation in operations]
     if kinds != [ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE]:
         raise MembershipError(f"a change of {len(operations)} members at once is not supported")
     added, removed = operations
-    member = _member(context, added.node_id)
+    member = _parse_member_context(context, added.node_id)
     if added.node_id == removed.node_id or member.learner:
         raise MembershipError(f"the replacement by {member.name} is inconsistent")
     return MemberChange(kind=ChangeKind.REPLACE, member=member, replaced=removed.node_id)
@@ -119,7 +119,7 @@ def taken(
     return change, cluster, None
 
 
-def _member(context: bytes, member_id: int) -> Member:
+def _parse_member_context(context: bytes, member_id: int) -> Member:
     if not context:
         return Member(id=member_id, name="", peer_urls=())
     described = command_pb2.MemberContext()

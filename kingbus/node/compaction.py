@@ -14,7 +14,7 @@ from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
-from kingbus.node.core import conf_state_of
+from kingbus.node.core import to_raft_conf_state
 from kingbus.node.machine import Log, Runner, Snapshots
 from kingbus.node.status import CatchUpProgress
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
@@ -34,8 +34,8 @@ is enough for a GTID set of a million intervals.
 class LogCompaction:
     """Truncates the start of the log, and makes and installs snapshots.
 
-    The node's loop calls `make`, `can_install` and `note_purge`. Only the append task calls `cut`
-    and `install`, so that the log is never cut or replaced during a write.
+    The node's loop calls `make`, `can_install` and `schedule_truncation`. Only the append task
+    calls `cut` and `install`, so that the log is never cut or replaced during a write.
     """
 
     def __init__(self, *, log: Log, snapshots: Snapshots | None, runner: Runner) -> None:
@@ -67,14 +67,14 @@ class LogCompaction:
         return Snapshot(
             index=index,
             term=self._log.term(index),
-            conf_state=conf_state_of(cluster),
+            conf_state=to_raft_conf_state(cluster),
             data=data,
             conf_index=cluster.index,
         )
 
     # --- cutting the start of the log ---
 
-    def note_purge(self, applied: int) -> bool:
+    def schedule_truncation(self, applied: int) -> bool:
         """Schedule the removal of purged entries from the start of the Raft log, and return whether
         any are to be removed.
 
@@ -100,7 +100,7 @@ class LogCompaction:
         return self._cut_to != 0
 
     @property
-    def holds_purged(self) -> bool:
+    def holds_purged_entries(self) -> bool:
         """Whether the Raft log still contains entries that a purge has freed, whether or not their
         removal is scheduled yet.
         """

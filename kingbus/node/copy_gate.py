@@ -34,16 +34,16 @@ class CopyGate:
         self._copy_ended = Broadcast()
 
     @property
-    def _declines(self) -> bool:
+    def _should_decline_appends(self) -> bool:
         return 0 < self.entries_min <= self.committed - self._last_index()
 
-    def admits(self, message: Message) -> bool:
+    def admits_message(self, message: Message) -> bool:
         """Return whether a peer's message may be passed to the Raft core."""
         is_append = message.type is MessageType.APP
         if is_append:
             self.committed = max(self.committed, message.commit)
-        self.is_engaged = self.is_copying or self._declines
-        if is_append and self._declines:
+        self.is_engaged = self.is_copying or self._should_decline_appends
+        if is_append and self._should_decline_appends:
             self.declined.notify()
             return False
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
@@ -56,7 +56,7 @@ class CopyGate:
             if message.type is MessageType.HEARTBEAT_RESP:
                 # Tell the leader that appends are declined, or it would read and send the same
                 # entries after each heartbeat.
-                message.reject = self._declines
+                message.reject = self._should_decline_appends
         if self.is_copying:
             return [each for each in messages if each.type is not MessageType.PRE_VOTE]
         return messages

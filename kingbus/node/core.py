@@ -7,7 +7,7 @@ import logging
 import random as random_module
 from collections.abc import Callable
 
-from kingbus.errors import REPLACE_MEMBER
+from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.membership.cluster import Cluster
 from kingbus.node.errors import RestartError
 from kingbus.node.machine import Log
@@ -70,7 +70,7 @@ class CoreStorage:
             raise UnreadableError(str(error)) from error
 
 
-def conf_state_of(cluster: Cluster) -> ConfState:
+def to_raft_conf_state(cluster: Cluster) -> ConfState:
     """Convert the cluster's membership to Raft's lists of voters and learners.
 
     A joint configuration, which exists during a replacement, is marked so that the leader ends it
@@ -95,17 +95,17 @@ def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardSt
         raise RestartError(
             f"the log ends at index {last}, but index {commit} was committed and"
             f" {applied} applied: entries are missing",
-            hint=f"The log was damaged or replaced: {REPLACE_MEMBER}.",
+            hint=f"The log was damaged or replaced: {REPLACE_MEMBER_ADVICE}.",
         )
     if applied + 1 < first:
         raise RestartError(
             f"the log begins at index {first}, but only {applied} was applied",
-            hint=f"The database was damaged or replaced: {REPLACE_MEMBER}.",
+            hint=f"The database was damaged or replaced: {REPLACE_MEMBER_ADVICE}.",
         )
     return HardState(recorded.term, recorded.vote, commit)
 
 
-def core_config(
+def build_raft_config(
     *,
     member_id: int,
     log: Log,
@@ -122,7 +122,7 @@ def core_config(
     """
     return RaftConfig(
         id=member_id,
-        storage=CoreStorage(log, hard_state, conf_state_of(cluster)),
+        storage=CoreStorage(log, hard_state, to_raft_conf_state(cluster)),
         random=random,
         election_tick=settings.election_ticks,
         heartbeat_tick=1,

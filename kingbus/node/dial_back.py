@@ -20,7 +20,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.discovery import ASK_SECONDS_MAX, HEALTH
+from kingbus.node.discovery import ASK_SECONDS_MAX, HEALTH_CALL_METHOD
 from kingbus.node.errors import DialBackError
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Dial, dial
@@ -29,7 +29,7 @@ from kingbus.transport.security import Security
 from kingbus.transport.transport import Transport
 
 # A token of this length cannot be guessed in the few seconds for which it is valid.
-TOKEN_BYTES = 16
+DIAL_BACK_TOKEN_BYTES = 16
 
 
 async def answer_dial_back(
@@ -55,7 +55,7 @@ async def answer_dial_back(
     async def health(_caller: int, _body: bytes) -> bytes:
         return answer
 
-    transport.register(HEALTH, health, strangers=True)
+    transport.register(HEALTH_CALL_METHOD, health, strangers=True)
     await transport.serve(listener, task_status=task_status)
 
 
@@ -71,7 +71,11 @@ async def dial_back(
     """Return if the node of that name and token answers at `url`, else raise DialBackError."""
     try:
         reply = await call_url(
-            url, HEALTH, timeout_seconds=timeout_seconds, ssl_context=ssl_context, dial=dial
+            url,
+            HEALTH_CALL_METHOD,
+            timeout_seconds=timeout_seconds,
+            ssl_context=ssl_context,
+            dial=dial,
         )
     except TransportError as error:
         raise DialBackError(f"{name} cannot be reached from here: {error}") from error
@@ -84,12 +88,12 @@ async def dial_back(
         raise DialBackError(f"the node at {url} is not the {name} that sent the request")
 
 
-def is_successor(member: Member, cluster: Cluster) -> bool:
+def is_replacement_member(member: Member, cluster: Cluster) -> bool:
     """Return whether `member` looks like a learner that `member replace NAME` has added."""
     return member.learner and member.name in cluster.removed_names
 
 
-def token_of(secret: bytes) -> str:
+def dial_back_token(secret: bytes) -> str:
     """Return the token with which a new node proves that it listens at its peer URL, for a request
     that contains `secret`.
 
@@ -98,14 +102,14 @@ def token_of(secret: bytes) -> str:
     return sha256(secret).hexdigest()
 
 
-async def check_successor(
+async def check_replacement_address(
     cluster: Callable[[], Cluster], dial: Dial, caller: int, secret: bytes
 ) -> None:
     """Raise CallRefusedError if the caller replaces a member, but is not at its peer URL."""
     member = cluster().get(caller)
     if member is None:
         raise CallRefusedError(403, "only for members")
-    if not is_successor(member, cluster()):
+    if not is_replacement_member(member, cluster()):
         return
     for url in member.peer_urls if secret else ():
         with suppress(DialBackError):
@@ -114,7 +118,7 @@ async def check_successor(
             await dial_back(
                 url,
                 name=member.name,
-                token=token_of(secret),
+                token=dial_back_token(secret),
                 timeout_seconds=ASK_SECONDS_MAX / 2,
                 dial=dial,
             )

@@ -22,8 +22,8 @@ from kingbus.transport.connection import Dial, dial
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from kingbus.transport.transport import Transport
 
-CLUSTER = "cluster"
-HEALTH = "health"
+CLUSTER_CALL_METHOD = "cluster"
+HEALTH_CALL_METHOD = "health"
 ASK_SECONDS_MAX = 3.0  # This timeout is generous, because a running member answers in milliseconds.
 
 
@@ -118,7 +118,7 @@ class ClusterAnswer:
             raise ValueError(f"not a description of a cluster: {unreadable(error)}") from None
 
 
-def register_calls(
+def register_discovery_calls(
     transport: Transport,
     node: RaftDriver,
     *,
@@ -175,8 +175,8 @@ def register_calls(
             }
         ).encode()
 
-    transport.register(CLUSTER, cluster, strangers=True)
-    transport.register(HEALTH, health, strangers=True)
+    transport.register(CLUSTER_CALL_METHOD, cluster, strangers=True)
+    transport.register(HEALTH_CALL_METHOD, health, strangers=True)
 
 
 def _membership_visible_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
@@ -206,7 +206,7 @@ async def ask_cluster(
     """
     reply = await call_url(
         url,
-        CLUSTER,
+        CLUSTER_CALL_METHOD,
         name.encode(),
         timeout_seconds=timeout_seconds,
         hello=hello,

@@ -1,6 +1,6 @@
 """The errors of the Raft node, such as "not the leader" or a proposal with an unknown outcome."""
 
-from kingbus.errors import REPLACE_MEMBER, KingbusError
+from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 
 
 class NodeError(KingbusError):
@@ -91,7 +91,7 @@ class StaleDirectoryError(NodeError):
 
     hint = (
         "This directory lacks entries that the member has acknowledged. Restore the newest"
-        f" directory, or {REPLACE_MEMBER}."
+        f" directory, or {REPLACE_MEMBER_ADVICE}."
     )
 
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-SLOW: Final = 0.1
+SLOW_WRITE_SECONDS: Final = 0.1
 """A disk whose writes take less than this never counts as slow. All delays are in seconds."""
-SLOWER_FACTOR: Final = 3
-HANGING_SECONDS: Final = 1.5
-LATE: Final = 0.5
+SLOWER_DISK_FACTOR: Final = 3
+HUNG_WRITE_SECONDS: Final = 1.5
+LATE_WRITE_SECONDS: Final = 0.5
 """A voter whose writes take this long may not store its vote before the election is over."""
-GIVE_UP_SECONDS: Final = 10.0
+FORCED_HANDOVER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose
 own disk is slow.
 """
@@ -63,16 +63,16 @@ class Faults(NamedTuple):
     is_slow: bool
 
 
-def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]:
+def find_fitter_voters(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]:
     """Return the voters that should take over, each mapped to the leader's fault as the reason."""
     found = {}
     for member_id, other in others.items():
-        if other.is_full or other.waiting >= LATE:
+        if other.is_full or other.waiting >= LATE_WRITE_SECONDS:
             continue
-        is_slow = _is_slower(leader, other) and (
-            other.delay < LATE or leader.delay >= GIVE_UP_SECONDS
+        is_slow = _has_much_slower_disk(leader, other) and (
+            other.delay < LATE_WRITE_SECONDS or leader.delay >= FORCED_HANDOVER_SECONDS
         )
-        hangs = is_slow and leader.delay >= HANGING_SECONDS
+        hangs = is_slow and leader.delay >= HUNG_WRITE_SECONDS
         own = Faults(
             bool(leader.is_full) or hangs,
             *_missing_source_access(leader, leader),
@@ -83,7 +83,7 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
         # A leader whose disk stalls now and then still lets commits through. A voter that cannot
         # reach a semi-sync source would not.
         is_cut_off = theirs.lacks_semi_sync_sources > own.lacks_semi_sync_sources
-        still_writes = not leader.is_full and leader.delay < GIVE_UP_SECONDS
+        still_writes = not leader.is_full and leader.delay < FORCED_HANDOVER_SECONDS
         if theirs >= own or (is_cut_off and still_writes):
             continue
         if own.stores_nothing:
@@ -97,13 +97,17 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
     return found
 
 
-def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tuple[int, ...]:
+def successor_sort_key(
+    voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]
+) -> tuple[int, ...]:
     """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
     # Ignore delays up to SLOW, because an entry that is merely in flight at a tick is measured as
     # that much delay.
-    is_slow = voter.delay > SLOW and any(_is_slower(voter, each) for each in others.values())
+    is_slow = voter.delay > SLOW_WRITE_SECONDS and any(
+        _has_much_slower_disk(voter, each) for each in others.values()
+    )
     faults = Faults(
-        bool(voter.is_full) or voter.waiting >= LATE,
+        bool(voter.is_full) or voter.waiting >= LATE_WRITE_SECONDS,
         *_missing_source_access(voter, leader),
         voter.is_damaged,
         is_slow,
@@ -112,8 +116,8 @@ def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tupl
     return *faults, logins, voter.is_full is None
 
 
-def _is_slower(voter: Fitness, other: Fitness) -> bool:
-    return voter.delay >= max(SLOW, SLOWER_FACTOR * other.delay)
+def _has_much_slower_disk(voter: Fitness, other: Fitness) -> bool:
+    return voter.delay >= max(SLOW_WRITE_SECONDS, SLOWER_DISK_FACTOR * other.delay)
 
 
 def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:

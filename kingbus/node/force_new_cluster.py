@@ -29,7 +29,7 @@ from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore
 
-READ_BYTES = 4 << 20
+LOG_READ_BYTES = 4 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +80,7 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
                 f" {identity.cluster_id:x}"
             )
         begin = max(begin, applied + 1)
-    for entry in _entries(log, begin):
+    for entry in _read_entries_from(log, begin):
         if entry.type is not EntryType.NORMAL:
             _, cluster, _ = taken(entry, cluster)
     hard_state, _ = log.initial_state()
@@ -96,10 +96,10 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
     )
 
 
-def _entries(log: LogStore, begin: int) -> Iterator[Entry]:
+def _read_entries_from(log: LogStore, begin: int) -> Iterator[Entry]:
     last = log.last_index()
     while begin <= last:
-        found = log.read(begin, last + 1, READ_BYTES)
+        found = log.read(begin, last + 1, LOG_READ_BYTES)
         yield from found
         begin = found[-1].index + 1
 
@@ -163,14 +163,16 @@ def perform(
             former_ids=(*identity.former_ids, identity.cluster_id),
         )
         directory.replace_identity(identity)
-    _extend(log, changes, survivor, member_id=identity.member_id)
+    _append_committed_changes(log, changes, survivor, member_id=identity.member_id)
     members = database.members()
     cluster = Cluster.from_record(members) if members is not None else Cluster(cluster_id=0)
     cluster = replace(cluster, cluster_id=identity.cluster_id)
     database.replace_members(cluster.to_record())
 
 
-def _extend(log: LogStore, changes: Sequence[Entry], survivor: Survivor, *, member_id: int) -> None:
+def _append_committed_changes(
+    log: LogStore, changes: Sequence[Entry], survivor: Survivor, *, member_id: int
+) -> None:
     last = changes[-1] if changes else None
     term = last.term if last is not None else max(survivor.hard_state.term, survivor.last_term)
     end = last.index if last is not None else survivor.last_index

@@ -15,7 +15,14 @@ from kingbus import log
 from kingbus.backoff import Backoff
 from kingbus.errors import KingbusError
 from kingbus.node.errors import LaggingVoterError, TransferError
-from kingbus.node.fitness import HANGING_SECONDS, LATE, SLOW, Fitness, rank, successors
+from kingbus.node.fitness import (
+    HUNG_WRITE_SECONDS,
+    LATE_WRITE_SECONDS,
+    SLOW_WRITE_SECONDS,
+    Fitness,
+    find_fitter_voters,
+    successor_sort_key,
+)
 from kingbus.node.leader_retry import Driver, LeaderRetry
 from kingbus.node.peers import Peers
 from kingbus.node.slow_disk import WriteDelay
@@ -24,9 +31,9 @@ from kingbus.transport.peer import PeerFacts
 
 _log = log.get_logger("node")
 
-SURVEY_SECONDS: Final = 0.1, 1.0
+SURVEY_BACKOFF_SECONDS: Final = 0.1, 1.0
 """The first and the longest pause between surveys of the voters while the same problem lasts."""
-RETRY_SECONDS: Final = 1.0, 60.0
+TRANSFER_BACKOFF_SECONDS: Final = 1.0, 60.0
 """The first and the longest pause before leadership is transferred again.
 
 The pause follows a transfer that failed, or whose target did not report whether it has disk space.
@@ -71,8 +78,8 @@ class Handover:
         self._delays: dict[int, WriteDelay] = defaultdict(WriteDelay)
         self._troubles: set[str] = set()
         self._due = trio.Event()
-        self._surveys, self._survey_at = Backoff(*SURVEY_SECONDS), 0.0
-        self._retries, self._retry_at = Backoff(*RETRY_SECONDS), 0.0
+        self._surveys, self._survey_at = Backoff(*SURVEY_BACKOFF_SECONDS), 0.0
+        self._retries, self._retry_at = Backoff(*TRANSFER_BACKOFF_SECONDS), 0.0
         self._tried: set[int] = set()
 
     def begin_leading(self) -> None:
@@ -97,8 +104,8 @@ class Handover:
             elif progress := raw.progress(member_id):
                 self._delays[member_id].tick(appended=raw.last_index, written=progress.match)
         troubles = self.duties.troubles() if self.duties is not None else set()
-        if self._own_delay() >= SLOW:
-            troubles.update(successors(*self._with_delays(Fitness(), {})).values())
+        if self._own_write_delay() >= SLOW_WRITE_SECONDS:
+            troubles.update(find_fitter_voters(*self._add_write_delays(Fitness(), {})).values())
         if troubles - self._troubles:
             self._surveys.reset()
             self._retries.reset()
@@ -113,15 +120,15 @@ class Handover:
         while True:
             await self._due.wait()
             term = self._raw.term
-            own, others = await self._survey()
-            better = successors(own, others)
+            own, others = await self._survey_voter_fitness()
+            better = find_fitter_voters(own, others)
             if (
                 better
                 and self._troubles
                 and term == self._raw.term
                 and not self._raw.lead_transferee
             ):
-                target = self._best_successor(
+                target = self._choose_best_successor(
                     own, {each: others[each] for each in better}, self._tried
                 )
                 await self._transfer_or_back_off(target, better[target], others[target])
@@ -154,12 +161,14 @@ class Handover:
         if member_id == driver.member_id:
             return member_id
         if member_id is None:
-            said = await self._survey()
-            target = await self._retry.until_possible(
-                lambda: self._best_successor(*self._with_delays(*said))
+            said = await self._survey_voter_fitness()
+            target = await self._retry.retry_until_possible(
+                lambda: self._choose_best_successor(*self._add_write_delays(*said))
             )
         else:
-            target = await self._retry.until_possible(lambda: self._require_caught_up(member_id))
+            target = await self._retry.retry_until_possible(
+                lambda: self._require_caught_up(member_id)
+            )
         member = driver.cluster.require(target)
         driver.begin_transfer(target)
         with trio.move_on_after(2 * driver.settings.election_seconds):
@@ -178,43 +187,43 @@ class Handover:
             raise LaggingVoterError(f"{member.name} has not caught up with the leader's log yet")
         return member_id
 
-    def _followers(self) -> list[int]:
+    def _running_follower_ids(self) -> list[int]:
         """Return the ids of the other voters that are up."""
         up = self._peers.active() - {self._driver.member_id}
         return [each for each in self._driver.cluster.voters if each in up]
 
-    async def _survey(self) -> tuple[Fitness, dict[int, Fitness]]:
-        if self.duties is None or not self._followers():
-            return self._with_delays(Fitness(), {})
-        return self._with_delays(*await self.duties.survey(self._followers()))
+    async def _survey_voter_fitness(self) -> tuple[Fitness, dict[int, Fitness]]:
+        if self.duties is None or not self._running_follower_ids():
+            return self._add_write_delays(Fitness(), {})
+        return self._add_write_delays(*await self.duties.survey(self._running_follower_ids()))
 
-    def _own_delay(self) -> float:
+    def _own_write_delay(self) -> float:
         """Return the usual write delay of this leader's disk, in seconds.
 
         If a single write hangs and a majority has committed without it, that write's wait is
         returned instead.
         """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
-        hangs = delay.waiting * tick >= HANGING_SECONDS and self._raw.committed >= delay.index
+        hangs = delay.waiting * tick >= HUNG_WRITE_SECONDS and self._raw.committed >= delay.index
         return (delay.waiting if hangs else delay.usual) * tick
 
-    def _with_delays(
+    def _add_write_delays(
         self, own: Fitness, said: Mapping[int, Fitness]
     ) -> tuple[Fitness, dict[int, Fitness]]:
         """Add the measured write delays to the fitness of this leader and of the running voters."""
         tick = self._driver.settings.heartbeat_seconds
-        return replace(own, delay=self._own_delay()), {
+        return replace(own, delay=self._own_write_delay()), {
             each: replace(
                 said.get(each, Fitness()),
-                delay=self._delays[each].at_worst * tick,
-                waiting=LATE
-                if self._peers.applies_late(each)
+                delay=self._delays[each].worst_case_delay * tick,
+                waiting=LATE_WRITE_SECONDS
+                if self._peers.lags_in_applying(each)
                 else self._delays[each].waiting * tick,
             )
-            for each in self._followers()
+            for each in self._running_follower_ids()
         }
 
-    def _best_successor(
+    def _choose_best_successor(
         self, own: Fitness, others: Mapping[int, Fitness], tried: Collection[int] = ()
     ) -> int:
         def order(member_id: int) -> tuple[float, ...]:
@@ -224,7 +233,7 @@ class Handover:
             # been connected longest, as swarmkit does.
             return (
                 member_id in tried,
-                *rank(others[member_id], own, others),
+                *successor_sort_key(others[member_id], own, others),
                 -progress.match if progress is not None else 0,
                 since if since is not None else float("inf"),
                 -member_id,

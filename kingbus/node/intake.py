@@ -12,12 +12,12 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.node.inbox import INBOX_MESSAGES_MAX
-from kingbus.node.lag import FAR_ENTRIES
+from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.raft.types import Message
 
-SLICE_ENTRIES: Final = 512
+APPEND_SLICE_ENTRIES_MAX: Final = 512
 """An append with more entries is split, because it could fill several small segments at once."""
-RECORD_BYTES: Final = 128
+RECORD_OVERHEAD_BYTES: Final = 128
 """An upper bound on the bytes that the log's record format adds to each entry."""
 
 
@@ -57,12 +57,12 @@ class Intake:
             self.clear()
         if not waiting:
             is_old = bool(entries) and entries[0].index <= message.commit
-            if not (is_old or (entries and self._backlog() > FAR_ENTRIES)):
+            if not (is_old or (entries and self._backlog() > FAR_BEHIND_ENTRIES)):
                 return False
         if len(waiting) < INBOX_MESSAGES_MAX:
             index, term = message.index, message.log_term
-            for at in range(0, len(entries), SLICE_ENTRIES):
-                part = entries[at : at + SLICE_ENTRIES]
+            for at in range(0, len(entries), APPEND_SLICE_ENTRIES_MAX):
+                part = entries[at : at + APPEND_SLICE_ENTRIES_MAX]
                 waiting.append(replace(message, index=index, log_term=term, entries=part))
                 index, term = part[-1].index, part[-1].term
         return True
@@ -77,9 +77,11 @@ class Intake:
             self._unwritten_bytes -= unwritten.popleft()[1]
         # Keep a learner from storing far more than it has applied, because leaders of earlier
         # versions promote a learner by what it has stored.
-        while self.waiting and not (self._backlog() > 2 * SLICE_ENTRIES and self._is_learner()):
+        while self.waiting and not (
+            self._backlog() > 2 * APPEND_SLICE_ENTRIES_MAX and self._is_learner()
+        ):
             entries = self.waiting[0].entries
-            size = sum(len(entry.data) for entry in entries) + RECORD_BYTES * len(entries)
+            size = sum(len(entry.data) for entry in entries) + RECORD_OVERHEAD_BYTES * len(entries)
             if self.must_wait(self._unwritten_bytes + size):
                 return
             unwritten.append((entries[-1].index, size))

@@ -16,10 +16,10 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.errors import MembershipError
-from kingbus.membership.member import Member, check_name, normalize_url
+from kingbus.membership.member import Member, check_member_name, normalize_url
 from kingbus.net.connection_limits import ConnectionLimiter, Slot
 from kingbus.net.open_files import PortLimits
 from kingbus.node.discovery import ASK_SECONDS_MAX
@@ -31,10 +31,10 @@ from kingbus.transport.security import Security
 from kingbus.transport.tls import CLUSTER_NAME
 from kingbus.transport.transport import Transport
 
-INVITE: Final = "invite"
-INTERVAL_SECONDS: Final = 0.5
+INVITE_CALL_METHOD: Final = "invite"
+INVITATION_INTERVAL_SECONDS: Final = 0.5
 # Peeking at this many bytes is enough to see the whole first message of a TLS client.
-_PEEK_BYTES: Final = 4096
+_TLS_PEEK_BYTES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,9 +57,9 @@ class Invitation:
         try:
             found = json.loads(body)
             return cls(
-                name=check_name(found["name"]),
+                name=check_member_name(found["name"]),
                 peer_url=normalize_url(found["peer_url"]),
-                sender=check_name(found["sender"]),
+                sender=check_member_name(found["sender"]),
                 sender_url=normalize_url(found["sender_url"]),
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError, MembershipError):
@@ -71,7 +71,7 @@ class Invitation:
         return (self.name, (self.peer_url,)), (self.sender, (self.sender_url,))
 
 
-async def invite_absent(
+async def invite_absent_members(
     member_id: int,
     cluster: Callable[[], Cluster],
     connected: Callable[[], Collection[int]],
@@ -91,12 +91,14 @@ async def invite_absent(
             )
             body = json.dumps(asdict(invitation)).encode()
             with suppress(TransportError):
-                await call_url(url, INVITE, body, timeout_seconds=ASK_SECONDS_MAX, dial=dial)
+                await call_url(
+                    url, INVITE_CALL_METHOD, body, timeout_seconds=ASK_SECONDS_MAX, dial=dial
+                )
         calling.discard(member.id)
 
     async with trio.open_nursery() as nursery:
         while True:
-            await trio.sleep_until(next_beat(INTERVAL_SECONDS))
+            await trio.sleep_until(next_aligned_time(INVITATION_INTERVAL_SECONDS))
             own = cluster().get(member_id)
             if own is None or len(cluster()) == 1:
                 continue
@@ -119,7 +121,7 @@ class InvitationListener:
         self._without_hello: set[str] = set()
 
     @property
-    def include_a_member(self) -> bool:
+    def was_dialled_by_member(self) -> bool:
         """Whether a cluster member has tried to reach this node. Members of 0.2.0 do not invite.
 
         A member that requires certificates sends no hello either, but asks for the cluster's
@@ -129,7 +131,7 @@ class InvitationListener:
         has_dialled = self._has_members_hello or len(self._without_hello) > 1
         return has_dialled and not self._is_for_another
 
-    async def wait_invited(self, listener: trio.SocketListener) -> None:
+    async def wait_for_invitation(self, listener: trio.SocketListener) -> None:
         """Accept connections on the peer port until a cluster invites this empty node to join, and
         store that in `invitation`.
         """
@@ -138,7 +140,7 @@ class InvitationListener:
             cluster=Cluster(cluster_id=0),
             random=random.SystemRandom(),
             security=self._security,
-            greeted=self._greeted,
+            greeted=self._record_hello,
         )
 
         async def invited(_caller: int, body: bytes) -> bytes:
@@ -154,15 +156,17 @@ class InvitationListener:
             with suppress(OSError), trio.move_on_after(ASK_SECONDS_MAX):
                 # The server name that a TLS client asks for is sent unencrypted, so a peek finds
                 # it.
-                if CLUSTER_NAME.encode() in await stream.socket.recv(_PEEK_BYTES, socket.MSG_PEEK):
+                if CLUSTER_NAME.encode() in await stream.socket.recv(
+                    _TLS_PEEK_BYTES, socket.MSG_PEEK
+                ):
                     self._without_hello.add(name_of(stream))
             await transport.accept(stream, visitor)
 
-        transport.register(INVITE, invited, strangers=True)
+        transport.register(INVITE_CALL_METHOD, invited, strangers=True)
         door = ConnectionLimiter("peers", PortLimits.now().peers)
         async with trio.open_nursery() as nursery:
             await door.serve([listener], accept, refuse=trio.aclose_forcefully, nursery=nursery)
 
-    def _greeted(self, hello: peer_pb2.Hello, connection: Connection) -> None:
+    def _record_hello(self, hello: peer_pb2.Hello, connection: Connection) -> None:
         self._without_hello.discard(connection.peer_name)
         self._has_members_hello |= bool(hello.cluster_id and hello.receiver)

@@ -14,21 +14,21 @@ import trio
 
 from kingbus.node.errors import NodeError
 
-CAUGHT_UP_SECONDS: Final = 1.0
+CAUGHT_UP_LAG_SECONDS: Final = 1.0
 """A voter counts as caught up once it applies every committed entry within this time."""
-BEHIND_SECONDS: Final = 5.0
+BEHIND_LAG_SECONDS: Final = 5.0
 """A member counts as behind once applying a commit takes longer than this. The margin over
 CAUGHT_UP_SECONDS prevents flapping under load. For a learner, which no commit waits for, this is
 the only limit.
 """
-EVIDENCE_SECONDS: Final = 10.0
+LEADER_SILENCE_SECONDS_MAX: Final = 10.0
 """After this long without an answer from a leader, a member no longer counts as caught up."""
-FAR_ENTRIES: Final = 2048
+FAR_BEHIND_ENTRIES: Final = 2048
 """A member with more unapplied Raft entries than this counts as catching up. Applying this many
 takes a third of a second.
 """
-ASK_SECONDS: Final = 2.0
-ASK_AGAIN_SECONDS: Final = 0.1
+LAG_POLL_SECONDS: Final = 2.0
+CATCH_UP_POLL_SECONDS: Final = 0.1
 """The pause between requests for the leader's commit index while this member is behind."""
 
 
@@ -44,7 +44,7 @@ class Lag:
         """Whether the member is known to be behind, as opposed to merely having no news of a
         leader.
         """
-        return self.seconds > BEHIND_SECONDS
+        return self.seconds > BEHIND_LAG_SECONDS
 
 
 class LagEstimate:
@@ -63,14 +63,14 @@ class LagEstimate:
     def reached(self, now: float, *, is_learner: bool = False) -> None:
         """Record that this member has applied the commit index that the leader last reported."""
         lag = self.lag(now)
-        limit = BEHIND_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_SECONDS
+        limit = BEHIND_LAG_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_LAG_SECONDS
         self._had_caught_up = lag.seconds <= limit
         self._is_waiting, self._since = False, now
 
     def lag(self, now: float) -> Lag:
         """Return the member's lag at the time `now`."""
         passed = now - self._since
-        limit = BEHIND_SECONDS if self._is_waiting else EVIDENCE_SECONDS
+        limit = BEHIND_LAG_SECONDS if self._is_waiting else LEADER_SILENCE_SECONDS_MAX
         return Lag(
             has_caught_up=self._had_caught_up and passed <= limit,
             seconds=passed if self._is_waiting else 0.0,
@@ -116,7 +116,7 @@ class LagWatch:
                 # A leader updates its measurement too, so that it is still ready after a handover.
                 index = 0 if self._leads() else await self._read_index()
             except NodeError:
-                await trio.sleep(ASK_AGAIN_SECONDS)
+                await trio.sleep(CATCH_UP_POLL_SECONDS)
                 continue
             self.was_answered, self.told = True, index
             if not self.now().has_caught_up:
@@ -124,4 +124,6 @@ class LagWatch:
             self._evidence.told(trio.current_time())
             await self._wait_applied(index)
             self._evidence.reached(trio.current_time(), is_learner=self._is_learner())
-            await trio.sleep(ASK_SECONDS if self.now().has_caught_up else ASK_AGAIN_SECONDS)
+            await trio.sleep(
+                LAG_POLL_SECONDS if self.now().has_caught_up else CATCH_UP_POLL_SECONDS
+            )

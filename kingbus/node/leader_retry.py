@@ -66,7 +66,7 @@ class LeaderRetry:
         self._driver = driver
         self._peers = peers
 
-    async def until_possible(self, attempt: Callable[[], _T]) -> _T:
+    async def retry_until_possible(self, attempt: Callable[[], _T]) -> _T:
         """Call `attempt` and return its result, retrying while it fails for a temporary reason.
 
         Such reasons are another change or transfer in progress, a voter that is catching up, and a
@@ -84,7 +84,7 @@ class LeaderRetry:
                 except LaggingVoterError:
                     pass  # Retry, because the lagging voter may catch up in a moment.
                 except (UnhealthyClusterError, NotCaughtUpError, TransferError):
-                    if self._peers.can_judge:
+                    if self._peers.can_judge_liveness:
                         raise
                 await driver.next_round()
         driver.check_leader()

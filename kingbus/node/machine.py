@@ -98,7 +98,7 @@ class DiskSpace(Protocol):
     the node.
     """
 
-    async def for_log(self, error: NoRoomError) -> None:
+    async def wait_for_log_space(self, error: NoRoomError) -> None:
         """Wait until a log write that failed for lack of space, changing nothing, may be
         retried.
         """
@@ -130,14 +130,14 @@ class Log(Storage, Protocol):
         """Make a write visible to readers; called on the event loop after `write`."""
         ...
 
-    def write_steady(self, entry: Entry, hard_state: HardState) -> None:
+    def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
         """Append one entry to the Raft log and sync it to disk. This is the fast-path form of
         `write`.
         """
         ...
 
-    def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Make the entry of `write_steady` visible to readers, like `publish`."""
+    def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
+        """Make the entry of `write_single_entry` visible to readers, like `publish`."""
         ...
 
     def note_idle(self) -> bool:
@@ -211,7 +211,7 @@ class Writer(Protocol):
         """Start the write, and return whether it succeeded in time. If not, call `finish` later."""
         ...
 
-    def when_ended(self, callback: Callable[[], None]) -> None:
+    def call_when_write_ends(self, callback: Callable[[], None]) -> None:
         """Call `callback` on the event loop when a log write has ended that `run` stopped waiting
         for.
         """

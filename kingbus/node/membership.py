@@ -26,7 +26,7 @@ from kingbus.node.errors import (
     TransferError,
 )
 from kingbus.node.handover import Handover
-from kingbus.node.lag import FAR_ENTRIES
+from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.node.leader_retry import Driver, LeaderRetry
 from kingbus.node.peers import Peers
 from kingbus.node.proposals import Proposal
@@ -67,22 +67,24 @@ class Membership:
         urls = normalize_urls(peer_urls)
 
         def change() -> MemberChange:
-            member = self._newcomer(name, urls, admin_urls)
+            member = self._build_new_member(name, urls, admin_urls)
             if learner:
                 member = replace(member, learner=True, promote=promote)
             elif len(self._driver.cluster.voters) == 1 or self._is_log_long:
                 member = replace(member, learner=True, promote=True)
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
-        done = await self._change(change)
+        done = await self._commit_member_change(change)
         return self._driver.cluster.require(done.member.id)
 
     @property
     def _is_log_long(self) -> bool:
         """Whether an empty member would need more than a moment to catch up."""
-        return self._raw.last_index > FAR_ENTRIES
+        return self._raw.last_index > FAR_BEHIND_ENTRIES
 
-    def _newcomer(self, name: str, urls: Sequence[str], admin_urls: Sequence[str]) -> Member:
+    def _build_new_member(
+        self, name: str, urls: Sequence[str], admin_urls: Sequence[str]
+    ) -> Member:
         # The id is also derived from the change's index, so no id is ever reused.
         index = self._raw.last_index + 1
         return Member(
@@ -104,7 +106,7 @@ class Membership:
             self._check_caught_up(member)
             return change
 
-        await self._change(change)
+        await self._commit_member_change(change)
 
     def _check_caught_up(self, member: Member) -> None:
         if not self._peers.has_caught_up(member.id):
@@ -118,16 +120,18 @@ class Membership:
         """
         self._driver.check_leader()
         member = self._driver.cluster.require(member_id)
-        change = partial(self._removal, member_id)
+        change = partial(self._build_removal_change, member_id)
         if member_id == self._driver.member_id:
-            await self._hand_over_to_be_changed(member, change)
-        await self._change(change)
+            await self._step_down_for_own_change(member, change)
+        await self._commit_member_change(change)
 
     async def check_removal(self, member_id: int) -> None:
         """Raise the same errors as `add` if this member may not be removed now."""
-        await self._retry.until_possible(lambda: self._check(self._removal(member_id)))
+        await self._retry.retry_until_possible(
+            lambda: self._check_change_allowed(self._build_removal_change(member_id))
+        )
 
-    def _removal(self, member_id: int) -> MemberChange:
+    def _build_removal_change(self, member_id: int) -> MemberChange:
         return MemberChange(kind=ChangeKind.REMOVE, member=self._driver.cluster.require(member_id))
 
     async def replace(
@@ -152,7 +156,11 @@ class Membership:
         urls = normalize_urls(peer_urls)
 
         def change() -> MemberChange:
-            by = self._newcomer(name, urls, admin_urls) if urls else driver.cluster.find(name)
+            by = (
+                self._build_new_member(name, urls, admin_urls)
+                if urls
+                else driver.cluster.find(name)
+            )
             change = MemberChange(kind=ChangeKind.REPLACE, member=by.promoted(), replaced=member_id)
             driver.cluster.check(change)
             if not urls:
@@ -162,15 +170,15 @@ class Membership:
         added = driver.cluster.named(name)
         is_added = added is not None and added.promote and added.peer_urls == tuple(urls)
         if not is_added and member_id == driver.member_id:
-            await self._hand_over_to_be_changed(replaced, change)
+            await self._step_down_for_own_change(replaced, change)
         if urls and self._is_log_long:
             # Add the new member only if an interrupted earlier attempt has not added it already.
             if not is_added:
-                await self._retry.until_possible(lambda: self._check(change()))
+                await self._retry.retry_until_possible(lambda: self._check_change_allowed(change()))
                 await self.add(name, urls, admin_urls)
             await self.remove(member_id)
             return driver.cluster.find(name)
-        done = await self._change(change)
+        done = await self._commit_member_change(change)
         with trio.move_on_after(driver.settings.election_seconds):
             while replaced.id in driver.cluster:
                 await driver.progressed()
@@ -190,16 +198,18 @@ class Membership:
             return MemberChange(kind=ChangeKind.UPDATE, member=member)
 
         if member_id == self._driver.member_id and len(self._driver.cluster.voters) > 1:
-            await self._hand_over_to_be_changed(known, change)
-        await self._change(change)
+            await self._step_down_for_own_change(known, change)
+        await self._commit_member_change(change)
 
-    def promote_who_caught_up(self) -> None:
+    def promote_caught_up_learner(self) -> None:
         """Promote one learner that was added with `promote`, if one has caught up."""
         for member in self._driver.cluster:
             if not (member.learner and member.promote and self._peers.has_caught_up(member.id)):
                 continue
             try:
-                self._propose(MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted()))
+                self._propose_member_change(
+                    MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted())
+                )
             except (
                 MembershipBusyError,
                 MembershipError,
@@ -209,7 +219,7 @@ class Membership:
                 _log.debug("promotion postponed", member=member.name, reason=str(error))
             return
 
-    async def _hand_over_to_be_changed(
+    async def _step_down_for_own_change(
         self, member: Member, change: Callable[[], MemberChange]
     ) -> NoReturn:
         """Transfer leadership so that the new leader can change this member, then raise.
@@ -217,14 +227,14 @@ class Membership:
         Leadership is transferred only if the change would be allowed afterwards. NotLeaderError
         names the new leader to ask.
         """
-        await self._retry.until_possible(lambda: self._check(change()))
+        await self._retry.retry_until_possible(lambda: self._check_change_allowed(change()))
         try:
             leader_id = await self._handover.transfer(None)
         except TransferError as error:
             raise LeaderRemovalError(f"{member.name} leads, and {error}") from error
         raise NotLeaderError(leader_id)
 
-    async def _change(self, make: Callable[[], MemberChange]) -> MemberChange:
+    async def _commit_member_change(self, make: Callable[[], MemberChange]) -> MemberChange:
         """Propose the change that `make` returns as soon as it is allowed, and wait until applied.
 
         `make` is called again after each wait, because membership and log may have changed.
@@ -232,19 +242,19 @@ class Membership:
 
         def attempt() -> tuple[MemberChange, Proposal]:
             change = make()
-            return change, self._propose(change)
+            return change, self._propose_member_change(change)
 
-        change, proposal = await self._retry.until_possible(attempt)
+        change, proposal = await self._retry.retry_until_possible(attempt)
         await proposal.applied()
         return change
 
-    def _propose(self, change: MemberChange) -> Proposal:
-        self._check(change)
+    def _propose_member_change(self, change: MemberChange) -> Proposal:
+        self._check_change_allowed(change)
         proposal = self._driver.propose_change(to_conf_change(change))
         _log.info("membership change proposed", kind=change.kind.value, member=change.member.name)
         return proposal
 
-    def _check(self, change: MemberChange) -> None:
+    def _check_change_allowed(self, change: MemberChange) -> None:
         driver = self._driver
         driver.check_leader()
         driver.cluster.check(change)
@@ -257,9 +267,9 @@ class Membership:
         # Check the health last, because a member that a pending change removes may have ended
         # already.
         driver.cluster.check_health(change, self._peers.active())
-        self._check_no_stall(change)
+        self._check_majority_caught_up(change)
 
-    def _check_no_stall(self, change: MemberChange) -> None:
+    def _check_majority_caught_up(self, change: MemberChange) -> None:
         """Raise LaggingVoterError if a majority after the change needs a member that lags."""
         cluster, active = self._driver.cluster, self._peers.active()
         lagging = {each for each in active if each in cluster and self._peers.lags(each)}

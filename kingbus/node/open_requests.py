@@ -11,7 +11,7 @@ from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import Message, MessageType
 
-REPEATED = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
+REPEATED_MESSAGE_TYPES = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
 
 
 class OpenRequests:
@@ -38,12 +38,12 @@ class OpenRequests:
         if response.term == request.term:
             del self._sent[response.from_]
 
-    def to_repeat(self) -> list[Message]:
+    def requests_to_resend(self) -> list[Message]:
         """Return the requests whose election or transfer is still in progress."""
-        self._sent = {to: each for to, each in self._sent.items() if self._is_open(each)}
+        self._sent = {to: each for to, each in self._sent.items() if self._is_still_pending(each)}
         return list(self._sent.values())
 
-    def _is_open(self, request: Message) -> bool:
+    def _is_still_pending(self, request: Message) -> bool:
         raw = self._raw
         if request.term != raw.term:
             return False

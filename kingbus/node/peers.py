@@ -14,7 +14,7 @@ from kingbus.raft.raw_node import RawNode
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.peer import PeerFacts
 
-_SENT_WITHOUT_A_LOG = frozenset(
+_MESSAGE_TYPES_WITHOUT_LOG = frozenset(
     (
         MessageType.HEARTBEAT_RESP,
         MessageType.PRE_VOTE_RESP,
@@ -25,7 +25,7 @@ _SENT_WITHOUT_A_LOG = frozenset(
 )
 """The message types that promise nothing, so a new member may send them before it has a log."""
 
-LACKING_BYTES_MAX = 32 << 20
+PEER_LAG_BYTES_MAX = 32 << 20
 """A peer that lacks more bytes than this has not caught up, however recent they are. The limit is
 twice what is in flight to a healthy peer at full load.
 """
@@ -34,7 +34,7 @@ BACKLOG_ENTRIES_MAX = 128
 
 The answer's `index` is the next entry to apply. Earlier versions neither set nor read it.
 """
-_MARK_BYTES = 1 << 20
+_LAG_MARK_SPACING_BYTES = 1 << 20
 
 
 class Peers:
@@ -61,7 +61,7 @@ class Peers:
         self._acknowledged: dict[int, tuple[int, int]] = {}
         self._next_to_apply: dict[int, int] = {}
         self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
-        self._marks: deque[int] = deque(maxlen=LACKING_BYTES_MAX // _MARK_BYTES + 1)
+        self._marks: deque[int] = deque(maxlen=PEER_LAG_BYTES_MAX // _LAG_MARK_SPACING_BYTES + 1)
         """The applied index after each of the most recent megabytes of entries."""
         self._unmarked_bytes = 0
         # These are the term and index that this node last acknowledged, and its commit index then.
@@ -72,7 +72,7 @@ class Peers:
     def arrived(self, message: Message) -> None:
         """Record that a peer's message was queued for the driver's loop."""
         self._ever_heard.add(message.from_)
-        if message.type not in _SENT_WITHOUT_A_LOG:
+        if message.type not in _MESSAGE_TYPES_WITHOUT_LOG:
             self._took_part.add(message.from_)
 
     def heard(self, member_id: int, now: float) -> None:
@@ -86,7 +86,7 @@ class Peers:
         if member_id not in self._acknowledged or self._acknowledged[member_id] < (term, index):
             self._acknowledged[member_id] = term, index
 
-    def answered_heartbeat(self, answer: Message) -> None:
+    def record_heartbeat_answer(self, answer: Message) -> None:
         """Record the backlog of unapplied entries that a heartbeat's answer reports, if any."""
         self._next_to_apply[answer.from_] = answer.index
 
@@ -108,8 +108,8 @@ class Peers:
     def applied(self, index: int, size: int) -> None:
         """Record that entries of `size` bytes in total were applied, up to `index`."""
         self._unmarked_bytes += size
-        if self._unmarked_bytes >= _MARK_BYTES:
-            marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _MARK_BYTES)
+        if self._unmarked_bytes >= _LAG_MARK_SPACING_BYTES:
+            marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _LAG_MARK_SPACING_BYTES)
             self._marks.extend([index] * marks)
 
     def begin_leading(self) -> None:
@@ -149,7 +149,7 @@ class Peers:
         return {self._member_id, *(who for who in heard if not self.has_ended(who))}
 
     @property
-    def can_judge(self) -> bool:
+    def can_judge_liveness(self) -> bool:
         """Whether this leader has listened long enough to consider silent members down."""
         return len(self._commits) == self._commits.maxlen
 
@@ -158,7 +158,7 @@ class Peers:
         progress = self._raw.progress(member_id)
         if progress is None or member_id not in self.active():
             return False
-        return self.can_judge and not self.lags(member_id)
+        return self.can_judge_liveness and not self.lags(member_id)
 
     def lags(self, member_id: int) -> bool:
         """Return whether a peer is behind in storing or applying entries. Only the leader knows.
@@ -169,16 +169,16 @@ class Peers:
         progress = self._raw.progress(member_id)
         if progress is None or member_id == self._member_id:
             return False
-        return self._is_old(progress.match) or self.applies_late(member_id)
+        return self._is_index_outdated(progress.match) or self.lags_in_applying(member_id)
 
-    def applies_late(self, member_id: int) -> bool:
+    def lags_in_applying(self, member_id: int) -> bool:
         """Return whether a peer lags in applying entries, so that it could not take over at
         once.
         """
         index = self._next_to_apply.get(member_id, 0)
-        return index > 0 and self._is_old(index - 1)
+        return index > 0 and self._is_index_outdated(index - 1)
 
-    def _is_old(self, index: int) -> bool:
+    def _is_index_outdated(self, index: int) -> bool:
         if len(self._marks) == self._marks.maxlen and index < self._marks[0]:
             return True
         return bool(self._commits) and index < self._commits[0]

@@ -34,7 +34,7 @@ from kingbus.node.apply_task import ApplyTask
 from kingbus.node.changes import taken
 from kingbus.node.compaction import LogCompaction
 from kingbus.node.copy_gate import CopyGate
-from kingbus.node.core import conf_state_of, core_config, initial_hard_state
+from kingbus.node.core import build_raft_config, initial_hard_state, to_raft_conf_state
 from kingbus.node.errors import (
     EntryTooLargeError,
     MembershipBusyError,
@@ -45,7 +45,7 @@ from kingbus.node.errors import (
 from kingbus.node.handover import Handover
 from kingbus.node.inbox import Inbox
 from kingbus.node.intake import Intake
-from kingbus.node.lag import FAR_ENTRIES, LagWatch
+from kingbus.node.lag import FAR_BEHIND_ENTRIES, LagWatch
 from kingbus.node.leader_retry import LeaderRetry
 from kingbus.node.leadership import Leadership
 from kingbus.node.machine import (
@@ -59,9 +59,9 @@ from kingbus.node.machine import (
     SteadyPathParts,
 )
 from kingbus.node.membership import Membership
-from kingbus.node.open_requests import REPEATED, OpenRequests
+from kingbus.node.open_requests import REPEATED_MESSAGE_TYPES, OpenRequests
 from kingbus.node.peers import BACKLOG_ENTRIES_MAX, Peers
-from kingbus.node.proposals import Proposal, Proposals, Settled
+from kingbus.node.proposals import Proposal, ProposalCallback, Proposals
 from kingbus.node.reads import Reads
 from kingbus.node.sent_snapshots import SentSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
@@ -100,7 +100,7 @@ _log = get_logger("node")
 
 _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 
-LATE_LOG_SECONDS = 10.0
+LATE_HEARTBEAT_LOG_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
 CATCH_UP_TICKS_DIVISOR = 2
 """After a stall of the process, the missed Raft ticks that are replayed at once are limited to the
@@ -154,7 +154,7 @@ class RaftDriver:
         recorded, _ = log.initial_state()
         hard_state = initial_hard_state(recorded, applied=self._applied, log=log)
         self._raw = RawNode(
-            core_config(
+            build_raft_config(
                 member_id=member_id,
                 log=log,
                 hard_state=hard_state,
@@ -180,8 +180,8 @@ class RaftDriver:
             compaction=self._compaction,
             runner=runner,
             recorded=recorded,
-            install=self._install,
-            deliver=self._deliver,
+            install=self._install_snapshot,
+            deliver=self._deliver_responses,
             room=room,
             writer=steady.writer if steady is not None else None,
         )
@@ -189,8 +189,8 @@ class RaftDriver:
             machine=machine,
             compaction=self._compaction,
             applied=lambda: self._applied,
-            apply=self._apply,
-            deliver=self._deliver,
+            apply=self._apply_committed_entries,
+            deliver=self._deliver_responses,
             weigh=weigh,
             gate=self.gate,
             room=room,
@@ -258,7 +258,7 @@ class RaftDriver:
                 applied=self._note_applied,
                 wake=self._wake,
                 reopen=self._reopen,
-                fail=self._fail,
+                fail=self._stop_with_error,
             )
         self._adopt_membership()
 
@@ -273,7 +273,12 @@ class RaftDriver:
                 self._scope = nursery.cancel_scope
                 if self._removed is not None:
                     nursery.cancel_scope.cancel()
-                for task in (self._loop, self._append.run, self._applying.run, self.handover.run):
+                for task in (
+                    self._run_raft_loop,
+                    self._append.run,
+                    self._applying.run,
+                    self.handover.run,
+                ):
                     nursery.start_soon(self._run_recording_failure, task)
                 task_status.started()
         finally:
@@ -291,30 +296,30 @@ class RaftDriver:
         try:
             await task()
         except Exception as error:  # noqa: BLE001  # whatever it is, it ends the node
-            self._fail(error)
+            self._stop_with_error(error)
 
-    def _fail(self, error: Exception) -> None:
+    def _stop_with_error(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
-        self._stop()
+        self._cancel_driver_tasks()
 
-    def _stop(self) -> None:
+    def _cancel_driver_tasks(self) -> None:
         self._wake()
         if self._scope is not None:
             self._scope.cancel()
 
-    def _end_removed(self, told_by: int) -> None:
+    def _stop_after_removal(self, told_by: int) -> None:
         if self._removed is None:
             self._removed = Removed(told_by=told_by)
             _log.info("removed from the cluster", told_by=f"{told_by:x}" if told_by else None)
-            self._stop()
+            self._cancel_driver_tasks()
 
     def _wake(self) -> None:
         if self._steady is not None:
             self._steady.is_open = False
         self._work.set()
 
-    async def _loop(self) -> None:
+    async def _run_raft_loop(self) -> None:
         self._next_tick = trio.current_time() + self.settings.heartbeat_seconds
         while True:
             self._run_iteration()
@@ -324,7 +329,7 @@ class RaftDriver:
         # Process messages before ticks: after a stall the inbox may contain the heartbeat of a
         # leader that the tick would declare lost.
         self._take_inputs()
-        self._tick()
+        self._run_due_ticks()
         self._campaign_if_due()
         self._work = trio.Event()
         self._process_ready()
@@ -337,7 +342,7 @@ class RaftDriver:
         try:
             self._open_steady_path()
             self._is_resting = True
-            with trio.move_on_at(min(self._next_tick, self._succession.next_turn)):
+            with trio.move_on_at(min(self._next_tick, self._succession.next_campaign_time)):
                 await self._work.wait()
         finally:
             self._is_resting = False
@@ -366,7 +371,7 @@ class RaftDriver:
             self._run_iteration()
             self._open_steady_path()
         except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
-            self._fail(error)
+            self._stop_with_error(error)
         return self._steady.is_open
 
     def _process_ready(self) -> None:
@@ -376,7 +381,7 @@ class RaftDriver:
             # new leader.
             self._handle_role_change()
             self._handle(self._raw.ready())
-        if self._compaction.note_purge(self._raw.applied):
+        if self._compaction.schedule_truncation(self._raw.applied):
             self._append.cut()
         self._handle_role_change()
         self._round_done.notify()
@@ -384,9 +389,9 @@ class RaftDriver:
     def _take_inputs(self) -> None:
         raw = self._raw
         while self._responses:
-            self._step(self._responses.popleft())
+            self._pass_message_to_raft(self._responses.popleft())
         now = trio.current_time()
-        for message in self._take_messages():
+        for message in self._take_inbox_messages():
             self.peers.heard(message.from_, now)
             if message.type is MessageType.HEARTBEAT and message.commit > raw.last_index:
                 # The local log has lost entries, because a heartbeat's commit index never exceeds
@@ -398,7 +403,7 @@ class RaftDriver:
             if self._is_leaders_append(message) and self.intake.put(message):
                 self._step_delayed_appends()
             else:
-                self._step(message)
+                self._pass_message_to_raft(message)
             if message.type is MessageType.APP:
                 self._compaction.note_leader_commit(message.commit)
                 self._counts.append += len(message.entries)
@@ -415,7 +420,7 @@ class RaftDriver:
             for member_id in sorted(self._unreachable):
                 raw.report_unreachable(member_id)
                 self._sent_snapshots.lost(member_id)
-                self._forget_if_down(member_id, now)
+                self._forget_leader_if_down(member_id, now)
             self._unreachable.clear()
         for member_id, ok in self._sent_snapshots.take(now):
             if not ok:
@@ -434,9 +439,9 @@ class RaftDriver:
             # live leader, and delay the election.
             self.intake.clear()
         for message in self.intake.take(lambda: self._raw.last_index):
-            self._step(message)
+            self._pass_message_to_raft(message)
 
-    def _take_messages(self) -> deque[Message]:
+    def _take_inbox_messages(self) -> deque[Message]:
         """Take all waiting Raft messages from the inbox. Older appends that the fast (steady) path
         held back and cannot process come first.
         """
@@ -446,7 +451,7 @@ class RaftDriver:
             steady.held, steady.is_refused = [], False
         return messages
 
-    def _step(self, message: Message) -> None:
+    def _pass_message_to_raft(self, message: Message) -> None:
         try:
             self._raw.step(message)
         except RaftError as error:
@@ -454,7 +459,7 @@ class RaftDriver:
             # this node's removal.
             _log.debug("message ignored", type=str(message.type), reason=str(error))
 
-    def _forget_if_down(self, member_id: int, now: float) -> None:
+    def _forget_leader_if_down(self, member_id: int, now: float) -> None:
         """Stop following a leader whose process has ended."""
         raw = self._raw
         if member_id != raw.leader_id or not self.peers.has_ended(member_id):
@@ -468,7 +473,7 @@ class RaftDriver:
         if self._succession.is_due(leader_id=raw.leader_id, term=raw.term, now=now):
             raw.campaign()
 
-    def _tick(self) -> None:
+    def _run_due_ticks(self) -> None:
         now = trio.current_time()
         if now < self._next_tick:
             return
@@ -478,7 +483,7 @@ class RaftDriver:
         if (
             due > 2
             and self._raw.role is Role.LEADER
-            and now >= self._late_logged + LATE_LOG_SECONDS
+            and now >= self._late_logged + LATE_HEARTBEAT_LOG_SECONDS
         ):
             self._late_logged = now
             _log.warning("heartbeats are late: the loop is overloaded", ticks_missed=due - 1)
@@ -486,13 +491,13 @@ class RaftDriver:
             self._raw.tick()
             self.peers.tick()
         self._ticks += 1
-        if requests := self._open_requests.to_repeat():
-            self._send(requests)
+        if requests := self._open_requests.requests_to_resend():
+            self._send_to_peers(requests)
         if self._raw.role is Role.LEADER:
             self.handover.tick(written=self._log.last_index())
-            self._note_reconnections()
+            self._detect_snapshot_reconnects()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
-        if self._raw.role is Role.FOLLOWER and alone and self.backlog <= FAR_ENTRIES:
+        if self._raw.role is Role.FOLLOWER and alone and self.backlog <= FAR_BEHIND_ENTRIES:
             # The only voter need not wait for an election timeout. It does not campaign again as a
             # candidate, because that would restart the election whenever a sync takes more than a
             # tick. It also waits for a short backlog, because each attempt reads the whole backlog,
@@ -502,9 +507,9 @@ class RaftDriver:
             self._steady.tick()
         self._export_metrics()
         if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
-            self.membership.promote_who_caught_up()
+            self.membership.promote_caught_up_learner()
 
-    def _note_reconnections(self) -> None:
+    def _detect_snapshot_reconnects(self) -> None:
         """Detect receivers of a snapshot that have reconnected, so that the snapshot is sent again.
 
         A snapshot is acknowledged only once, and that message may have been lost with the
@@ -513,7 +518,7 @@ class RaftDriver:
         for member_id in self._sent_snapshots.receivers:
             connection = self._transport.facts(member_id)
             if connection is not None and connection.last_accepted is not None:
-                self._sent_snapshots.reconnected(member_id, connection.last_accepted)
+                self._sent_snapshots.record_reconnect(member_id, connection.last_accepted)
 
     def _handle(self, ready: Ready) -> None:
         for state in ready.read_states:
@@ -532,15 +537,15 @@ class RaftDriver:
                     _log.info(
                         "snapshot sent", member=f"{message.to:x}", index=message.snapshot.index
                     )
-                elif message.type in REPEATED:
+                elif message.type in REPEATED_MESSAGE_TYPES:
                     self._open_requests.sent(message)
                 elif message.type is _HEARTBEAT_RESP and self.backlog > BACKLOG_ENTRIES_MAX:
                     message.index = self._applied + 1
                 outgoing.append(message)
         if outgoing:
-            self._send(outgoing)
+            self._send_to_peers(outgoing)
 
-    def _send(self, messages: list[Message]) -> None:
+    def _send_to_peers(self, messages: list[Message]) -> None:
         self._transport.send(self.gate.outgoing(messages) if self.gate.is_engaged else messages)
 
     def _handle_role_change(self) -> None:
@@ -575,14 +580,16 @@ class RaftDriver:
 
     # --- called by the append task ---
 
-    async def _install(self, snapshot: Snapshot, write: Callable[[], Awaitable[None]]) -> None:
+    async def _install_snapshot(
+        self, snapshot: Snapshot, write: Callable[[], Awaitable[None]]
+    ) -> None:
         cluster = await self._compaction.install(snapshot, write, applied=self._applied)
         self._applied = snapshot.index
         self._cluster = cluster
         self._adopt_membership()
         self._progressed.notify()
 
-    def _deliver(self, responses: Sequence[Message]) -> None:
+    def _deliver_responses(self, responses: Sequence[Message]) -> None:
         outgoing: list[Message] = []
         for message in responses:
             if message.to == self.member_id:
@@ -601,7 +608,7 @@ class RaftDriver:
 
     # --- called by the apply task ---
 
-    def _apply(self, entries: Sequence[Entry]) -> None:
+    def _apply_committed_entries(self, entries: Sequence[Entry]) -> None:
         assert entries[0].index == self._applied + 1, (entries[0].index, self._applied)
         changes: list[tuple[int, ConfChange | ConfChangeV2]] = []
         members: dict[int, record_pb2.Members] = {}
@@ -633,7 +640,7 @@ class RaftDriver:
             self._raw.apply_conf_change(change, index=index)
         if cluster is not self._cluster:
             self._cluster = cluster
-            self._log.set_conf_state(cluster.index, conf_state_of(cluster))
+            self._log.set_conf_state(cluster.index, to_raft_conf_state(cluster))
             self._adopt_membership()
         self._proposals.settle(entries, errors=errors)
         self._counts.apply += len(entries)
@@ -658,7 +665,7 @@ class RaftDriver:
             self._foreseen = None
         self._transport.set_cluster(cluster)
         if self.member_id in cluster.removed:
-            self._end_removed(0)
+            self._stop_after_removal(0)
 
     # --- called by the transport (transport.TransportEvents) ---
 
@@ -671,14 +678,14 @@ class RaftDriver:
             steady = None
         for message in messages:
             if message.type is _HEARTBEAT_RESP:
-                self.peers.answered_heartbeat(message)
+                self.peers.record_heartbeat_answer(message)
             elif self.intake.waiting or (
                 not self._applying.is_idle and self.backlog > BACKLOG_ENTRIES_MAX
             ):
                 steady = None
             if steady is not None and steady.receive(message):
                 continue
-            if not self.gate.admits(message):
+            if not self.gate.admits_message(message):
                 continue
             if message.type is MessageType.SNAP and not self._compaction.can_install(message):
                 # Drop a snapshot that cannot be installed. The sender gets no answer, and sends
@@ -709,18 +716,18 @@ class RaftDriver:
 
     def removed_by_peer(self, member_id: int) -> None:
         """Stop this node, because the peer `member_id` reports that it was removed."""
-        self._end_removed(member_id)
+        self._stop_after_removal(member_id)
 
     # --- proposing ---
 
-    def propose_steady(self, data: bytes, settled: Settled) -> Proposal | None:
+    def propose_steady(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
         """Propose a small Raft entry on the fast (steady) path. Return None, with nothing changed,
         if the caller must use `propose` instead.
         """
         return None if self._steady is None else self._steady.propose(data, settled)
 
     def propose_now(
-        self, data: bytes, checksum: int | None = None, *, settled: Settled | None = None
+        self, data: bytes, checksum: int | None = None, *, settled: ProposalCallback | None = None
     ) -> Proposal:
         """Append an entry as leader.
 
@@ -748,7 +755,7 @@ class RaftDriver:
         )
 
     async def propose(
-        self, data: bytes, *, checksum: int | None = None, settled: Settled | None = None
+        self, data: bytes, *, checksum: int | None = None, settled: ProposalCallback | None = None
     ) -> Proposal:
         """Append an entry like `propose_now`, but wait instead of raising ProposalDroppedError."""
         if self._proposals:
@@ -757,11 +764,11 @@ class RaftDriver:
             await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             self.check_leader()
-            if self._fits(len(data)) and not self._raw.lead_transferee:
+            if self._fits_uncommitted_limit(len(data)) and not self._raw.lead_transferee:
                 return self.propose_now(data, checksum, settled=settled)
             await self._round_done.wait()
 
-    def _fits(self, size: int) -> bool:
+    def _fits_uncommitted_limit(self, size: int) -> bool:
         held = self._raw.uncommitted_size
         return not held or not size or held + size <= self.settings.uncommitted_bytes_max
 
@@ -790,9 +797,9 @@ class RaftDriver:
         """Wait until the role, term, leader or applied index changes."""
         await self._progressed.wait()
 
-    def recheck_room(self) -> None:
+    def recheck_disk_space(self) -> None:
         """Make the log check for free disk space."""
-        self._append.recheck_room()
+        self._append.recheck_disk_space()
 
     async def next_round(self) -> None:
         """Wait until the Raft driver's loop has processed its inputs once more."""
@@ -823,7 +830,7 @@ class RaftDriver:
     @property
     def is_to_be_cut(self) -> bool:
         """Whether the log still holds entries that an applied purge has freed."""
-        return self._compaction.holds_purged
+        return self._compaction.holds_purged_entries
 
     @property
     def uncommitted_bytes(self) -> int:

@@ -17,11 +17,11 @@ from kingbus.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import ReadState
 
-_CONTEXT = struct.Struct(">QQ")
+_READ_CONTEXT_STRUCT = struct.Struct(">QQ")
 
 
 @dataclass(slots=True)
-class _Read:
+class _PendingRead:
     answered: trio.Event = field(default_factory=trio.Event)
     index: int = 0
 
@@ -48,7 +48,7 @@ class Reads:
         self._settings = settings
         self._progressed = progressed
         self._wake = wake
-        self._waiting: dict[bytes, _Read] = {}
+        self._waiting: dict[bytes, _PendingRead] = {}
         # Start at a random number, so that an answer to a request from before a restart matches no
         # new request.
         self._number = random.getrandbits(63)
@@ -71,8 +71,8 @@ class Reads:
                     await self._progressed.wait()
                     continue
                 self._number = (self._number + 1) % 2**64
-                context = _CONTEXT.pack(self._member_id, self._number)
-                read = self._waiting[context] = _Read()
+                context = _READ_CONTEXT_STRUCT.pack(self._member_id, self._number)
+                read = self._waiting[context] = _PendingRead()
                 try:
                     self._raw.read_index(context)
                     self._wake()

@@ -14,7 +14,7 @@ still installing the first one: a snapshot is small."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Sent:
+class _SentSnapshot:
     index: int
     at: float
 
@@ -23,29 +23,29 @@ class SentSnapshots:
     """Snapshots in transfer, at most one per peer."""
 
     def __init__(self) -> None:
-        self._sent: dict[int, _Sent] = {}
+        self._sent: dict[int, _SentSnapshot] = {}
         self._known: list[tuple[int, bool]] = []
 
     def add(self, peer: int, index: int, now: float) -> None:
         """Record that a snapshot at `index` was handed to the transport."""
-        self._sent[peer] = _Sent(index, now)
+        self._sent[peer] = _SentSnapshot(index, now)
 
     def acknowledged(self, peer: int, index: int) -> None:
         """Record that the peer acknowledged `index`, which may show that its snapshot arrived."""
         sent = self._sent.get(peer)
         if sent is not None and index >= sent.index:
-            self._settle(peer, ok=True)
+            self._record_outcome(peer, ok=True)
 
     def lost(self, peer: int) -> None:
         """Count the peer's snapshot as lost, because the connection broke or it was never sent."""
         if peer in self._sent:
-            self._settle(peer, ok=False)
+            self._record_outcome(peer, ok=False)
 
-    def reconnected(self, peer: int, at: float) -> None:
+    def record_reconnect(self, peer: int, at: float) -> None:
         """Count the peer's snapshot as lost if the peer reconnected after it was sent."""
         sent = self._sent.get(peer)
         if sent is not None and at > sent.at:
-            self._settle(peer, ok=False)
+            self._record_outcome(peer, ok=False)
 
     @property
     def receivers(self) -> list[int]:
@@ -65,10 +65,10 @@ class SentSnapshots:
         """
         for peer, sent in list(self._sent.items()):
             if now >= sent.at + SNAPSHOT_SECONDS_MAX:
-                self._settle(peer, ok=False)
+                self._record_outcome(peer, ok=False)
         known, self._known = self._known, []
         return known
 
-    def _settle(self, peer: int, *, ok: bool) -> None:
+    def _record_outcome(self, peer: int, *, ok: bool) -> None:
         del self._sent[peer]
         self._known.append((peer, ok))

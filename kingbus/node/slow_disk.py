@@ -9,8 +9,8 @@ or messages.
 from collections import deque
 from typing import Final
 
-SAMPLES: Final = 10
-OUTLIERS: Final = 2
+WRITE_DELAY_SAMPLES: Final = 10
+IGNORED_SLOWEST_SAMPLES: Final = 2
 """This many of the slowest writes among the samples are ignored when the mean is computed."""
 
 
@@ -26,7 +26,7 @@ class WriteDelay:
         """
         self.usual = 0.0
         """The mean write delay of the recent entries, in ticks and without outliers."""
-        self._samples = deque([0] * SAMPLES, maxlen=SAMPLES)
+        self._samples = deque([0] * WRITE_DELAY_SAMPLES, maxlen=WRITE_DELAY_SAMPLES)
 
     def tick(self, *, appended: int, written: int) -> None:
         """Advance the measurement, given the leader's last index and the voter's last written
@@ -41,10 +41,12 @@ class WriteDelay:
             return
         self._samples.append(self.waiting)
         self.waiting = 0
-        self.usual = sum(sorted(self._samples)[:-OUTLIERS]) / (SAMPLES - OUTLIERS)
+        self.usual = sum(sorted(self._samples)[:-IGNORED_SLOWEST_SAMPLES]) / (
+            WRITE_DELAY_SAMPLES - IGNORED_SLOWEST_SAMPLES
+        )
 
     @property
-    def at_worst(self) -> float:
+    def worst_case_delay(self) -> float:
         """The usual delay, or the delay of the latest write if that is longer.
 
         A single late write counts here, because a shared disk makes all voters late at once.

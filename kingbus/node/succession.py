@@ -8,15 +8,15 @@ on how a member finds out that a process has ended.
 
 from collections.abc import Collection
 
-NOTICE_SECONDS = 0.015
+FIRST_CAMPAIGN_DELAY_SECONDS = 0.015
 """The delay between the end of the leader's process and the first candidacy, so that the other
 members can notice the failure too.
 """
-STAGGER_SECONDS = 0.05
+CAMPAIGN_STAGGER_SECONDS = 0.05
 """The interval between one voter's candidacy and the next voter's. It is longer than an
 election.
 """
-ROUNDS = 3
+CAMPAIGN_ROUNDS = 3
 """How often each voter stands for election right after the leader's process has ended. Afterwards
 the normal election timeout applies, because a majority may be missing.
 """
@@ -31,7 +31,7 @@ class Succession:
         self._turns: list[float] = []
 
     @property
-    def next_turn(self) -> float:
+    def next_campaign_time(self) -> float:
         """The time at which this member next stands for election, or infinity if nothing is
         scheduled.
         """
@@ -45,14 +45,20 @@ class Succession:
         if self._member_id not in heirs:
             return
         self._term = term
-        first = now + NOTICE_SECONDS + heirs.index(self._member_id) * STAGGER_SECONDS
-        self._turns = [first + n * len(heirs) * STAGGER_SECONDS for n in range(ROUNDS)]
+        first = (
+            now
+            + FIRST_CAMPAIGN_DELAY_SECONDS
+            + heirs.index(self._member_id) * CAMPAIGN_STAGGER_SECONDS
+        )
+        self._turns = [
+            first + n * len(heirs) * CAMPAIGN_STAGGER_SECONDS for n in range(CAMPAIGN_ROUNDS)
+        ]
 
     def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
         """Return whether to stand for election now. A new leader or term cancels the schedule."""
         if leader_id or term != self._term:
             self._turns.clear()
-        if now < self.next_turn:
+        if now < self.next_campaign_time:
             return False
         self._turns.pop(0)
         return True

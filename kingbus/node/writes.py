@@ -53,7 +53,7 @@ def gather(queue: deque[Message], saved: HardState) -> CombinedWrite:
             state = HardState(message.term, message.vote, message.commit)
             gathered.hard_state = state
         if message.entries:
-            _append(gathered.entries, message.entries)
+            _merge_entries(gathered.entries, message.entries)
             size += sum(len(entry.data) for entry in message.entries)
         gathered.responses += message.responses
     gathered.must_sync = bool(
@@ -65,7 +65,7 @@ def gather(queue: deque[Message], saved: HardState) -> CombinedWrite:
     return gathered
 
 
-def _append(held: list[Entry], added: list[Entry]) -> None:
+def _merge_entries(held: list[Entry], added: list[Entry]) -> None:
     """Append `added` to `held`, first removing the entries that `added` replaces."""
     if held and added[0].index <= held[-1].index:
         del held[max(0, added[0].index - held[0].index) :]

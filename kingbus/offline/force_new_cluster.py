@@ -14,18 +14,18 @@ from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import check_owner, forgotten, is_marked_removed
-from kingbus.node.force_new_cluster import READ_BYTES, Survivor, examine, perform
+from kingbus.node.bootstrap import check_directory_owner, forgotten, is_marked_removed
+from kingbus.node.force_new_cluster import LOG_READ_BYTES, Survivor, examine, perform
 from kingbus.relay.check import apply_entry
 from kingbus.relay.relays import Relays
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring, LogEncodingSettings
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import FORGOT_FILE, KEY_FILE
+from kingbus.storage.layout import KEY_FILE, LOST_LOG_MARKER_FILE
 from kingbus.storage.log import LogStore
 from kingbus.storage.log_keys import log_keys_of_file
-from kingbus.storage.snapshot_files import finish_interrupted
+from kingbus.storage.snapshot_files import finish_interrupted_snapshot
 from kingbus.storage.state_store import StateStore
 
 SEGMENT_BYTES_MIN = 1 << 20
@@ -64,17 +64,17 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
         identity = directory.identity
         if identity is None or not directory.has_log:
             raise CannotForceClusterError(f"{data_dir} holds no member with a log")
-        check_owner(identity.name, identity, is_removed=is_marked_removed(directory))
-        if (data_dir / FORGOT_FILE).exists():
+        check_directory_owner(identity.name, identity, is_removed=is_marked_removed(directory))
+        if (data_dir / LOST_LOG_MARKER_FILE).exists():
             raise forgotten(identity.name, "the log", took_part_again=True)
         database = StateStore.open(directory.state_path)
         try:
             if database.installing() is not None:
-                _finish_install(directory, identity, database, keys)
+                _finish_snapshot_install(directory, identity, database, keys)
             log = LogStore.open_for_reading(directory.log_path, keys=keys)
             try:
                 survivor = examine(identity, database, log)
-                summary = _summary(survivor, directory, database, log)
+                summary = _summarize_member_data(survivor, directory, database, log)
                 form = log.form()
             finally:
                 log.close()
@@ -85,14 +85,17 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
             yield ExaminedMember(
                 name=identity.name,
                 summary=summary,
-                force=partial(_force, directory, database, survivor, keys, form),
+                force=partial(_force_new_cluster, directory, database, survivor, keys, form),
             )
         finally:
             database.close()
 
 
 def _open_log(
-    directory: DataDirectory, identity: Identity, keys: Keyring, form: AtRest = PLAIN_AT_REST
+    directory: DataDirectory,
+    identity: Identity,
+    keys: Keyring,
+    form: LogEncodingSettings = PLAIN_LOG_ENCODING,
 ) -> LogStore:
     """Open the Raft log with its existing segment size, compression and encryption, since a new
     segment may not fit on the disk.
@@ -115,23 +118,23 @@ def _open_log(
     )
 
 
-def _finish_install(
+def _finish_snapshot_install(
     directory: DataDirectory, identity: Identity, database: StateStore, keys: Keyring
 ) -> None:
     log = _open_log(directory, identity, keys)
     try:
-        finish_interrupted(directory, database, log)
+        finish_interrupted_snapshot(directory, database, log)
     finally:
         log.close()
 
 
-def _summary(
+def _summarize_member_data(
     survivor: Survivor, directory: DataDirectory, database: StateStore, log: LogStore
 ) -> dict[str, Any]:
-    relays = Relays.load(database=database, log=log, runner=_no_threads)
+    relays = Relays.load(database=database, log=log, runner=_refuse_thread_call)
     state = relays.state
     applied_set = str(state.executed)
-    _apply_rest(state, log)
+    _apply_remaining_entries(state, log)
     summary = {
         "name": survivor.identity.name,
         "cluster": f"{survivor.identity.cluster_id:x}",
@@ -155,26 +158,28 @@ def _summary(
     return summary
 
 
-def _apply_rest(state: RelayState, log: LogStore) -> None:
+def _apply_remaining_entries(state: RelayState, log: LogStore) -> None:
     """Apply the Raft entries that this member has not applied yet, because forcing a new cluster
     will commit them all.
     """
     last = log.last_index()
     while state.index < last:
-        for entry in log.read(state.index + 1, last + 1, READ_BYTES):
+        for entry in log.read(state.index + 1, last + 1, LOG_READ_BYTES):
             apply_entry(state, entry)
 
 
-def _force(
+def _force_new_cluster(
     directory: DataDirectory,
     database: StateStore,
     survivor: Survivor,
     keys: Keyring,
-    form: AtRest,
+    form: LogEncodingSettings,
 ) -> int:
     log = _open_log(directory, survivor.identity, keys, form)
     try:
-        perform(survivor, directory, database, log, cluster_id=_new_id(survivor.identity))
+        perform(
+            survivor, directory, database, log, cluster_id=_draw_new_cluster_id(survivor.identity)
+        )
     finally:
         log.close()
     identity = directory.identity
@@ -182,7 +187,7 @@ def _force(
     return identity.cluster_id
 
 
-def _new_id(identity: Identity) -> int:
+def _draw_new_cluster_id(identity: Identity) -> int:
     """Draw a random cluster id, so that clusters forced from different members differ."""
     used = {0, identity.cluster_id, *identity.former_ids}
     while (found := int.from_bytes(os.urandom(8), "big")) in used:
@@ -190,5 +195,5 @@ def _new_id(identity: Identity) -> int:
     return found
 
 
-async def _no_threads(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _refuse_thread_call(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
     raise AssertionError(f"nobody reads while a member is examined: {function} {args}")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.errors import REPLACE_MEMBER, KingbusError
+from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.check import check_state
 from kingbus.state.command import head_bytes
@@ -23,7 +23,7 @@ from kingbus.storage.repair import repair_log
 from kingbus.storage.snapshot_files import can_rebuild_database
 from kingbus.storage.state_store import StateStore
 
-_GONE = (404, 410)
+_ENTRIES_MISSING_STATUSES = (404, 410)
 
 
 class RepairRefusedError(KingbusError):
@@ -47,7 +47,7 @@ def repair_directory(
         if not directory.log_path.is_dir():
             raise RepairRefusedError(
                 f"{data_dir} has no log",
-                hint=f"If the member never ran, start it. Otherwise {REPLACE_MEMBER}.",
+                hint=f"If the member never ran, start it. Otherwise {REPLACE_MEMBER_ADVICE}.",
             )
         theirs = int(api.get_status()["cluster_id"], 16)
         if theirs != directory.identity.cluster_id:
@@ -58,7 +58,7 @@ def repair_directory(
             )
         is_explained = False
         for done in repair_log(
-            directory.log_path, _entry_fetcher(api), keys=keys, head_bytes=head_bytes
+            directory.log_path, _make_entry_fetcher(api), keys=keys, head_bytes=head_bytes
         ):
             is_explained = True
             taken = f", {done.entries} entries from {api.url}" if done.entries else ""
@@ -66,12 +66,12 @@ def repair_directory(
         yield from _repair_database(directory, keys, compares=not is_explained)
 
 
-def _entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry]]:
+def _make_entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry]]:
     def fetch(lo: int, hi: int) -> list[Entry]:
         try:
             found = api.post_storage_entries({"from_index": lo, "to_index": hi - 1}, seconds=60.0)
         except AdminApiError as error:
-            if error.status in _GONE:
+            if error.status in _ENTRIES_MISSING_STATUSES:
                 return []
             raise
         return [
@@ -93,22 +93,22 @@ def _repair_database(directory: DataDirectory, keys: Keyring, *, compares: bool)
         return
     log = LogStore.open_for_reading(directory.log_path, keys=keys)
     try:
-        problem = _database_error(path, log, compares=compares)
+        problem = _find_database_damage(path, log, compares=compares)
         if problem is None:
             return
         if log.first_index() > 1 and not can_rebuild_database(directory):
             raise RepairRefusedError(
                 f"the database is damaged, and the log, which begins at index {log.first_index()},"
                 f" cannot rebuild it: {problem}",
-                hint=REPLACE_MEMBER,
+                hint=REPLACE_MEMBER_ADVICE,
             )
     finally:
         log.close()
-    aside = directory.put_state_aside()
+    aside = directory.move_database_aside()
     yield f"{path}: renamed to {aside.name}; the next start rebuilds it from the log ({problem})"
 
 
-def _database_error(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:
+def _find_database_damage(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:
     try:
         database = StateStore.open_for_reading(path)
         try:

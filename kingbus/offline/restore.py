@@ -17,18 +17,24 @@ from pathlib import Path
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.restore_plan import LOG_SHARE, Plan, RestoreError, plan_restore, renewed
+from kingbus.archive.restore_plan import (
+    LOG_SIZE_OVERHEAD_FACTOR,
+    Plan,
+    RestoreError,
+    plan_restore,
+    reload_file_description,
+)
 from kingbus.archive.restored_log import RestoredLog
 from kingbus.config import Config
 from kingbus.daemon.startup.archive import open_store
 from kingbus.daemon.startup.options import Options
 from kingbus.daemon.startup.start import open_log
-from kingbus.daemon.trial import note_restore
+from kingbus.daemon.trial import record_restore_origin
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import Cluster
 from kingbus.security.secrets import ClusterSecret
-from kingbus.state.retention import index_share, segment_bytes_within
-from kingbus.storage.directory import DataDirectory, Identity, check_free
+from kingbus.state.retention import compute_database_budget, limit_segment_size
+from kingbus.storage.directory import DataDirectory, Identity, check_empty_for_restore
 from kingbus.storage.state_store import StateStore
 
 
@@ -60,34 +66,38 @@ def prepare_restore(
     StorageError, here and in the steps.
     """
     config = options.config
-    check_free(config.data_dir)
+    check_empty_for_restore(config.data_dir)
     store = open_store(options)
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
     plan = plan_restore(
         catalogue,
-        room=_log_capacity(config),
+        room=_log_capacity_bytes(config),
         first=first,
         last=last,
         **({"mode": config.source.mode} if config.source is not None else {}),
     )
-    _check_disk(config.data_dir, plan)
+    _check_free_disk_space(config.data_dir, plan)
     found = PlannedRestore(plan=plan, newest=plan.files[-1])
-    found.steps = _steps(config, found, catalogue, report, takes_over=takes_over)
+    found.steps = _write_restored_directory(config, found, catalogue, report, takes_over=takes_over)
     return found
 
 
-def _log_capacity(config: Config) -> int:
+def _log_capacity_bytes(config: Config) -> int:
     """Return how many bytes of log fit into `reserve-data-size` without a purge, after the space
     for the index and for three segments.
     """
     reserve = config.reserve_data_size
-    return reserve - index_share(reserve) - 3 * segment_bytes_within(reserve, config.segment_size)
+    return (
+        reserve
+        - compute_database_budget(reserve)
+        - 3 * limit_segment_size(reserve, config.segment_size)
+    )
 
 
-def _check_disk(data_dir: Path, plan: Plan) -> None:
+def _check_free_disk_space(data_dir: Path, plan: Plan) -> None:
     there = next(each for each in (data_dir, *data_dir.absolute().parents) if each.exists())
-    free, needed = shutil.disk_usage(there).free, int(plan.bytes * LOG_SHARE)
+    free, needed = shutil.disk_usage(there).free, int(plan.bytes * LOG_SIZE_OVERHEAD_FACTOR)
     if free < needed:
         raise RestoreError(
             f"{data_dir} has {format_size(free)} free, and {format_size(needed)} is needed",
@@ -95,7 +105,7 @@ def _check_disk(data_dir: Path, plan: Plan) -> None:
         )
 
 
-def _steps(
+def _write_restored_directory(
     config: Config,
     found: PlannedRestore,
     catalogue: Catalogue,
@@ -104,12 +114,12 @@ def _steps(
     takes_over: bool,
 ) -> Iterator[int]:
     plan = found.plan
-    cluster, identity = _new_member(config, plan.index)
+    cluster, identity = _create_single_member_cluster(config, plan.index)
     key_file = config.cluster_key_file
     secret = ClusterSecret.load(key_file) if key_file is not None else None
     with DataDirectory.open_for_restore(config.data_dir) as directory:
         database = StateStore.open(
-            directory.state_path, disk_bytes=index_share(config.reserve_data_size)
+            directory.state_path, disk_bytes=compute_database_budget(config.reserve_data_size)
         )
         try:
             log = open_log(config, directory, identity, secret)
@@ -118,18 +128,20 @@ def _steps(
                     plan, cluster, directory=directory, database=database, log=log
                 )
                 yield from restored.write(
-                    catalogue.store, renewed=partial(renewed, catalogue), report=report
+                    catalogue.store,
+                    renewed=partial(reload_file_description, catalogue),
+                    report=report,
                 )
                 found.newest = restored.newest
             finally:
                 log.close()
         finally:
             database.close()
-        note_restore(directory.path, None if takes_over else config.archive)
+        record_restore_origin(directory.path, None if takes_over else config.archive)
         directory.finish_restore(identity)
 
 
-def _new_member(config: Config, index: int) -> tuple[Cluster, Identity]:
+def _create_single_member_cluster(config: Config, index: int) -> tuple[Cluster, Identity]:
     """Create the membership and identity of a cluster that has only this member.
 
     The cluster gets a new id, so that old members do not take it for their cluster. The former id

@@ -9,9 +9,9 @@ from kingbus.api_types import ReplicaSourcesData, SourceNodeData
 from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import Dialect, quoted
 
-GROUP_TYPE: Final = "GroupReplication"
+MANAGED_SOURCE_GROUP_TYPE: Final = "GroupReplication"
 """The only type of managed source group that MySQL's asynchronous connection failover supports."""
-WEIGHTS: Final = (60, 80)
+FAILOVER_WEIGHTS: Final = (60, 80)
 """The failover weight of nodes that a replica should leave, and the weight of all other nodes. A
 replica moves to a node with a larger weight.
 """
@@ -49,9 +49,9 @@ def move_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str,
     thread = "" if dialect.is_mariadb else "IO_THREAD"
     place = f"TO MASTER_HOST={quoted(node.host)}, MASTER_PORT={node.port}"
     return (
-        dialect.on_channel(dialect.stop, channel, thread),
-        dialect.on_channel("CHANGE MASTER", channel, place),
-        dialect.on_channel(dialect.start, channel, thread),
+        dialect.statement_for_channel(dialect.stop, channel, thread),
+        dialect.statement_for_channel("CHANGE MASTER", channel, place),
+        dialect.statement_for_channel(dialect.start, channel, thread),
     )
 
 
@@ -77,8 +77,10 @@ def attaching(
     attach = dialect.attach(node.host, node.port, user, password, tls=tls, moves=moves)
     start, settings = dialect.start, []
     if net_timeout is not None:
-        settings = [f"SET {dialect.lasting_scope} {dialect.net_timeout} = {net_timeout}"]
-        attach += f", {dialect.source_word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
+        settings = [
+            f"SET {dialect.most_persistent_set_scope} {dialect.net_timeout} = {net_timeout}"
+        ]
+        attach += f", {dialect.source_option_prefix}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if dialect.is_mariadb and sources.get("primary_ids"):
         settings.append(_demotion_statement(sources["primary_ids"]))
     if channel is not None:
@@ -89,14 +91,14 @@ def attaching(
 
 
 def listing(
-    channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = WEIGHTS
+    channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = FAILOVER_WEIGHTS
 ) -> str:
     """Build the statement that makes a replication channel discover all nodes of the relay through
     `node`.
     """
     return (
         "SELECT asynchronous_connection_failover_add_managed("
-        f"{quoted(channel)}, '{GROUP_TYPE}', {quoted(group_name)}, "
+        f"{quoted(channel)}, '{MANAGED_SOURCE_GROUP_TYPE}', {quoted(group_name)}, "
         f"{quoted(node.host)}, {node.port}, '', {weights[0]}, {weights[1]})"
     )
 

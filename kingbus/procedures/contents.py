@@ -8,24 +8,24 @@ from typing import Final
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import Server
 from kingbus.statements.statement import Table
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
-_SECONDS_MAX: Final = 120.0
+_QUERY_SECONDS_MAX: Final = 120.0
 _LOCK_SECONDS_MAX: Final = 1
 _LOCK_WAIT_TIMEOUT: Final = 1205
-_LOCKED: Final = object()
-_TABLES: Final = (
+_LOCKED_TABLE_MARKER: Final = object()
+_USER_TABLES_QUERY: Final = (
     "SELECT table_schema, table_name, engine FROM information_schema.tables"
     " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
     " AND table_type <> 'TEMPORARY'"
 )
 
 
-def tables_at(server: Server) -> dict[Table, str]:
+def list_user_tables(server: Server) -> dict[Table, str]:
     """Map each table outside the system schemas to its storage engine. The engine of a view is
     "".
     """
-    rows = server.rows(_TABLES, seconds=_SECONDS_MAX)
+    rows = server.rows(_USER_TABLES_QUERY, seconds=_QUERY_SECONDS_MAX)
     return {Table(schema, name): engine or "" for schema, name, engine in rows}
 
 
@@ -34,37 +34,40 @@ def suspects(copy: Server, source: Server) -> dict[Table, object]:
     its first row at the source.
     """
     found: dict[Table, object] = {}
-    for table, engine in tables_at(source).items():
-        if engine in {"", "MEMORY", "FEDERATED"} or (own := _first_row(copy, table)):
+    for table, engine in list_user_tables(source).items():
+        if engine in {"", "MEMORY", "FEDERATED"} or (own := _read_first_row(copy, table)):
             continue
-        if (theirs := _first_row(source, table)) not in (None, _LOCKED, own):
+        if (theirs := _read_first_row(source, table)) not in (None, _LOCKED_TABLE_MARKER, own):
             found[table] = theirs
     return found
 
 
-def still_lacking(copy: Server, source: Server, found: Mapping[Table, object]) -> list[Table]:
+def find_tables_still_missing(
+    copy: Server, source: Server, found: Mapping[Table, object]
+) -> list[Table]:
     """Return the tables from `found` that the copy still lacks.
 
     Call this after the copy has applied all transactions that the source had when `suspects` ran.
     """
     lacking = []
     for table, row in found.items():
-        own = _first_row(copy, table)
+        own = _read_first_row(copy, table)
         differs = own != row if row else own is None
         # Report the table only if its first row at the source has not changed in the meantime.
-        if differs and own is not _LOCKED and _first_row(source, table) == row:
+        if differs and own is not _LOCKED_TABLE_MARKER and _read_first_row(source, table) == row:
             lacking.append(table)
     return lacking
 
 
-def _first_row(server: Server, table: Table) -> object:
+def _read_first_row(server: Server, table: Table) -> object:
     """Read a table's first row, as a list of at most one.
 
-    Returns None if the table cannot be read, and `_LOCKED` if another session keeps it locked.
+    Returns None if the table cannot be read, and `_LOCKED_TABLE_MARKER` if another session keeps it
+    locked.
     """
-    name = f"{sql_name(table.schema)}.{sql_name(table.name)}"
+    name = f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
     server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_SECONDS_MAX}")
     try:
-        return server.rows(f"SELECT * FROM {name} LIMIT 1", seconds=_SECONDS_MAX)  # noqa: S608
+        return server.rows(f"SELECT * FROM {name} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
     except ServerRefusedError as error:
-        return _LOCKED if error.code == _LOCK_WAIT_TIMEOUT else None
+        return _LOCKED_TABLE_MARKER if error.code == _LOCK_WAIT_TIMEOUT else None

@@ -13,12 +13,12 @@ from kingbus.procedures.member import Member, should_retry
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5
 """The longest pause between polls. The pause grows as a wait goes on."""
-QUIET_SECONDS: Final = 0.5
+FIRST_REPORT_DELAY_SECONDS: Final = 0.5
 """A wait is reported to the operator only once it has lasted this long."""
 REPORT_SECONDS: Final = 5.0
 
 
-class TimeIsOverError(KingbusError):
+class DeadlinePassedError(KingbusError):
     """The deadline has passed. The message says what the loop was waiting for."""
 
 
@@ -40,14 +40,14 @@ class Loop:
         report: Callable[[str], None],
         *,
         pause: float = POLL_SECONDS,
-        quiet: float = QUIET_SECONDS,
+        quiet: float = FIRST_REPORT_DELAY_SECONDS,
     ) -> None:
         self._member = member
         self._report = report
         self._pause = pause
         self._quiet = quiet
         self._give_up_at = time.monotonic() + seconds
-        self.note_step()
+        self.record_progress()
 
     @property
     def seconds_left(self) -> float:
@@ -57,7 +57,7 @@ class Loop:
         """Extend the deadline, if necessary, so that at least `seconds` remain."""
         self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
 
-    def note_step(self) -> None:
+    def record_progress(self) -> None:
         """Record that the work has advanced, so that the next wait starts with short pauses
         again.
         """
@@ -89,7 +89,7 @@ class Loop:
         """
         now = time.monotonic()
         if now >= self._give_up_at:
-            raise TimeIsOverError(why)
+            raise DeadlinePassedError(why)
         if now >= self._report_at:
             self._report(f"waiting: {why}")
             self._report_at = now + REPORT_SECONDS

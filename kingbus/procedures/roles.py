@@ -10,15 +10,15 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
-from kingbus.procedures.semi_sync import is_source, source_of
+from kingbus.procedures.semi_sync import get_source_address, is_source
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
-from kingbus.servers.semi_sync import BEFORE_MOVING
+from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import leads_to
-from kingbus.state.instances import SOURCE, Instance
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.instances import ROLE_SOURCE, Instance
 from kingbus.state.promotion import OPEN
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
 
 def entries(member: Member, channel: str) -> list[Instance]:
@@ -33,7 +33,7 @@ def entries(member: Member, channel: str) -> list[Instance]:
         return []
 
 
-def entry_at(member: Member, channel: str, address: str) -> Instance:
+def fetch_instance_by_address(member: Member, channel: str, address: str) -> Instance:
     """Return the cluster's record of the database server at `address`, or a blank record if the
     address is unknown.
     """
@@ -56,14 +56,14 @@ def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
         )
 
 
-def check_not_in_group(facts: Facts) -> None:
+def check_not_in_replication_group(facts: Facts) -> None:
     if facts.is_in_group:
         raise KingbusError(
             f"{facts.address} belongs to a group, whose own replication keeps it up to date"
         )
 
 
-def check_newcomer(
+def check_new_replica_can_join(
     member: Member, channel: str, account: Account, server: Server, facts: Facts
 ) -> None:
     """Raise KingbusError if a new server cannot replicate alongside the recorded instances, for
@@ -85,12 +85,12 @@ def check_newcomer(
             raise KingbusError(
                 f"{address} has the identity of {entry.address}: {facts.uuid}",
                 hint="give a copy its own server_id and delete its auto.cnf. If the server has "
-                f"moved: kingbus instance remove {shell_word(entry.address)}",
+                f"moved: kingbus instance remove {quote_shell_word(entry.address)}",
             )
         with suppress(ServerError), closing(account.at(entry.address, seconds=3.0)) as known:
             ids[int(known.rows("SELECT @@GLOBAL.server_id")[0][0])] = entry.address
-            links = known.replica_status() if entry.role == SOURCE else []
-            if any(leads_to(link, frozenset((address, facts.uuid))) for link in links):
+            links = known.replica_status() if entry.role == ROLE_SOURCE else []
+            if any(channel_connects_to(link, frozenset((address, facts.uuid))) for link in links):
                 raise KingbusError(f"the source {entry.address} replicates from {address}")
     if facts.server_id in ids:
         raise KingbusError(
@@ -113,7 +113,10 @@ def _check_source_does_not_wait(status: SyncerStatusData, server: Server, accoun
     own = server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
     if all(own.get(f"rpl_semi_sync_{word}_status") != "ON" for word in ("replica", "slave")):
         return
-    with suppress(ServerError), closing(account.at(source_of(status), seconds=3.0)) as source:
+    with (
+        suppress(ServerError),
+        closing(account.at(get_source_address(status), seconds=3.0)) as source,
+    ):
         source_id, semi_sync = source.rows("SELECT @@GLOBAL.server_id")[0][0], source.semi_sync()
         is_direct = any(link.source_id == source_id for link in server.replica_status())
         if (
@@ -123,5 +126,6 @@ def _check_source_does_not_wait(status: SyncerStatusData, server: Server, accoun
             and semi_sync.clients == semi_sync.needed
         ):
             raise KingbusError(
-                f"commits at the source wait for {server.address}", hint=BEFORE_MOVING
+                f"commits at the source wait for {server.address}",
+                hint=BEFORE_MOVING_REPLICA_ADVICE,
             )

@@ -12,13 +12,13 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance, SyncerStatusData
 from kingbus.errors import KingbusError
-from kingbus.problems import LOCKOUT
-from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.problems import LOCKOUT_RISK_CODE
+from kingbus.procedures.loop import DeadlinePassedError, Loop
 from kingbus.procedures.member import Member
 from kingbus.procedures.semi_sync_trial import prove_acknowledgement, undo_after_failure
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.plugin import install_semi_sync
-from kingbus.procedures.shared.relay import is_safety_pending
+from kingbus.procedures.shared.relay import is_commit_safety_unrecorded
 from kingbus.servers import reserved_connection
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import Facts
@@ -27,17 +27,19 @@ from kingbus.servers.privileges import Grants
 from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.servers.server import Account, Server
 
-WAIT_SECONDS: Final = 30.0
-LAG_SECONDS_MAX: Final = 1
+SEMI_SYNC_WAIT_SECONDS: Final = 30.0
+RELAY_LAG_SECONDS_MAX: Final = 1
 """The most that the relay may lag when semi-sync is enabled. With more lag, the first commits would
 wait until the relay has caught up.
 """
-WARNING_SECONDS_MAX: Final = 3.0
+WARNING_CLEAR_SECONDS_MAX: Final = 3.0
 """How long the command waits for the relay to notice its new privilege."""
-_PRIVILEGES: Final = "SELECT grantee, privilege_type FROM information_schema.user_privileges"
+_GLOBAL_PRIVILEGES_QUERY: Final = (
+    "SELECT grantee, privilege_type FROM information_schema.user_privileges"
+)
 
 
-def source_of(status: SyncerStatusData) -> str:
+def get_source_address(status: SyncerStatusData) -> str:
     """Return the address of the relay's source. Raises KingbusError if no source is stored."""
     if address := status["current_addr"] or status["mysql_addr"]:
         return address
@@ -70,7 +72,7 @@ def switch_on(
                 assert shared is not None, "the other replicas are enough"
                 return f"{shared.cause} ({shared.action})"
             if semi_sync.clients == semi_sync.needed:
-                is_behind = (now.get("seconds_behind_source") or 0) > LAG_SECONDS_MAX
+                is_behind = (now.get("seconds_behind_source") or 0) > RELAY_LAG_SECONDS_MAX
                 return "the relay has not caught up with the source yet" if is_behind else None
             return (
                 f"commits would wait for {semi_sync.needed} semi-sync replicas: attach more, or "
@@ -83,7 +85,7 @@ def switch_on(
         # Wait for the final timeout to be reported, because the relay may last have seen the short
         # timeout of the acknowledgement test.
         timeout = (now.get("source_semi_sync") or SAFE_SETTINGS).get("timeout")
-        is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_safety_pending(now)
+        is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_commit_safety_unrecorded(now)
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
             return None
         texts = [f"{each['text']} ({each['action']})" for each in now.get("problems", ())]
@@ -92,8 +94,8 @@ def switch_on(
     def acknowledge(*, is_on: bool) -> None:
         member.api.patch_binlog_syncer_config({"semi_sync": is_on}, channel=channel)
 
-    def unwarned() -> str | None:
-        is_warned = any(each["code"] == LOCKOUT for each in status().get("problems", ()))
+    def poll_lockout_warning() -> str | None:
+        is_warned = any(each["code"] == LOCKOUT_RISK_CODE for each in status().get("problems", ()))
         return "the relay's next check of its privileges" if is_warned else None
 
     before = status()
@@ -107,9 +109,13 @@ def switch_on(
             "this needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
         )
-    with closing(account.at(source_of(before))) as server:
+    with closing(account.at(get_source_address(before))) as server:
         state = look(server)
-        rights.check(state, rights.SWITCH + (rights.INSTALL if state.semi_sync is None else ()))
+        rights.check(
+            state,
+            rights.SEMI_SYNC_SWITCH_PRIVILEGES
+            + (rights.INSTALL_PLUGIN_PRIVILEGES if state.semi_sync is None else ()),
+        )
         if state.guards:
             raise _read_only_error(state)
         with ExitStack() as undo:
@@ -129,14 +135,14 @@ def switch_on(
         settings = enable_safe_semi_sync(server)
         wait_until(member, safe, report)
     if is_granted:
-        with suppress(TimeIsOverError):
-            Loop(member, WARNING_SECONDS_MAX, lambda _: None).run(unwarned)
+        with suppress(DeadlinePassedError):
+            Loop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
     _record_start_time(member, channel, state)
     report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
     notes = [
         f"{each['text']}. Do this {each['action']}"
         for each in status().get("problems", ())
-        if each["code"] == LOCKOUT
+        if each["code"] == LOCKOUT_RISK_CODE
     ]
     if not state.dialect.can_persist:
         lines = (f"{name} = {value}" for name, value in settings.items())
@@ -160,13 +166,13 @@ def _read_only_error(state: Facts) -> KingbusError:
     )
 
 
-def accounts_named(server: Server, user: str) -> list[Grants]:
+def read_grants_by_user_name(server: Server, user: str) -> list[Grants]:
     """Read the global privileges of all accounts with this user name.
 
     A login sees the privileges of other accounts only if it may read the schema `mysql`.
     """
     lines: dict[str, list[str]] = {}
-    for grantee, privilege in server.rows(_PRIVILEGES):
+    for grantee, privilege in server.rows(_GLOBAL_PRIVILEGES_QUERY):
         account = grantee[1:-1].replace("'@'", "@")
         if account.rpartition("@")[0] == user:
             lines.setdefault(account, []).append(f"GRANT {privilege} ON *.* TO {account}")
@@ -181,20 +187,20 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
     different hosts, so every account named `user` is included.
     """
     dialect, own = server.dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
-    name = reserved_connection.least_privilege(dialect)
+    name = reserved_connection.reserved_connection_privilege(dialect)
     may_grant = any(" ON *.* " in line and "GRANT OPTION" in line for line in own)
-    accounts = accounts_named(server, user)
+    accounts = read_grants_by_user_name(server, user)
     for grants in accounts:
         account = grants.account
-        if reserved_connection.is_admitted(grants, dialect):
+        if reserved_connection.may_use_reserved_connection(grants, dialect):
             continue
-        if not (may_grant and reserved_connection.protects_replicas(dialect)):
+        if not (may_grant and reserved_connection.is_grant_safe_for_replicas(dialect)):
             return False
         try:
             if dialect.is_mariadb:
                 # Otherwise the GRANT could create an account without a password at a replica.
                 server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
-            server.perform(reserved_connection.granting(account, dialect))
+            server.perform(reserved_connection.reserved_connection_grants(account, dialect))
         except ServerRefusedError:
             return False  # the relay reports the statements, for a user who may run them
         report(f"granted {name} to {account}, so that the relay can log in at a full source")
@@ -215,7 +221,7 @@ def enable_safe_semi_sync(server: Server) -> dict[str, str]:
     # replica.
     wanted = SAFE_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
     settings = {name: wanted[name] for name in state.semi_sync.settings if name in wanted}
-    server.perform(statements.switching_on(state, settings))
+    server.perform(statements.enable_semi_sync_statements(state, settings))
     return {state.semi_sync.variable(n): v for n, v in (settings | {"enabled": "ON"}).items()}
 
 
@@ -223,13 +229,13 @@ def is_source(status: SyncerStatusData, state: Facts) -> bool:
     """Return whether the server is the relay's source, judged by its address or its UUID."""
     retired = {old["server_uuid"] for old in status.get("retired", ())}
     is_pulled = (status.get("source_uuid") or "").lower() == state.uuid
-    return state.address == source_of(status) or (is_pulled and state.uuid not in retired)
+    return state.address == get_source_address(status) or (is_pulled and state.uuid not in retired)
 
 
 def wait_until(
     member: Member, turn: Callable[[], str | None], report: Callable[[str], None]
 ) -> None:
     try:
-        Loop(member, WAIT_SECONDS, report, quiet=5.0).run(turn)
-    except TimeIsOverError as error:
+        Loop(member, SEMI_SYNC_WAIT_SECONDS, report, quiet=5.0).run(turn)
+    except DeadlinePassedError as error:
         raise KingbusError(f"the time is over: {error}", hint="repeating is safe") from error

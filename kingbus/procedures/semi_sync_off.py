@@ -17,31 +17,35 @@ from kingbus.api_types import SyncerStatusData, UnsafeCommits
 from kingbus.errors import KingbusError
 from kingbus.procedures.loop import POLL_SECONDS
 from kingbus.procedures.member import Member
-from kingbus.procedures.semi_sync import is_source, source_of, wait_until
+from kingbus.procedures.semi_sync import get_source_address, is_source, wait_until
 from kingbus.procedures.shared import exit_notice, rights, statements
 from kingbus.procedures.shared.next_source import CONFLICT
-from kingbus.procedures.shared.old_source import OldSource, end_commits, in_background
+from kingbus.procedures.shared.old_source import (
+    OldSource,
+    kill_committing_sessions,
+    run_in_daemon_thread,
+)
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.semi_sync import OFF_BY_HAND
+from kingbus.servers.semi_sync import DISABLED_BY_OPERATOR_BIT
 from kingbus.servers.server import Account, Server
-from kingbus.state.choice import written_by
+from kingbus.state.choice import select_gtids_written_by
 
-STUCK_SECONDS: Final = 1.0
+STUCK_COMMIT_SECONDS: Final = 1.0
 """Waiting commits count as stuck if no commit is acknowledged for this long."""
-ANSWER_SECONDS: Final = 10.0
-_NO_CONNECTION: Final = (
+RESPONSE_TIMEOUT_SECONDS: Final = 10.0
+_NO_FREE_CONNECTION_HINT: Final = (
     "the server keeps one connection for a user with CONNECTION_ADMIN or SUPER: close the session "
     "that has it, or name the server's admin_port (MariaDB: extra_port). Logins that hang "
     "behind a waiting CREATE USER or GRANT use it up too: then kill -9 the server, and start it"
 )
-_NO_LOGIN: Final = (
+_LOGIN_HANGS_HINT: Final = (
     "if MySQL is up, a waiting CREATE USER or GRANT may block all logins: kill -9 the server, "
     "start it, and repeat this. Or switch semi-sync off in a session that is still open, which "
     "confirms the waiting commits"
 )
-_STILL_ASKS: Final = (
+_RELAY_STILL_SEMI_SYNC_NOTE: Final = (
     "the relay still asks for semi-sync, because an older leader cannot switch it while it pulls. "
     "Commits do not wait. Repeat this after the upgrade"
 )
@@ -62,9 +66,9 @@ def switch_off(
     With an address, this needs only one database connection and works while the relay is down.
     Returns notes for the operator, and raises KingbusError on failure.
     """
-    asked = in_background(lambda: member.api.get_binlog_syncer_status(channel=channel))
+    asked = run_in_daemon_thread(lambda: member.api.get_binlog_syncer_status(channel=channel))
     try:
-        address = address or source_of(_await_status(asked))
+        address = address or get_source_address(_await_status(asked))
     except KingbusError as error:
         error.hint = f"name the source: {account.command('semi-sync', 'off', 'HOST:PORT')}"
         raise
@@ -72,28 +76,28 @@ def switch_off(
     with closing(OldSource(account.at(address), report=report)) as source:
         server = source.server
         state = _log_in(server)
-        server.attempt(f"DO GET_LOCK('{exit_notice.LOCK}', 0)")
-        notice_until = time.monotonic() + exit_notice.NOTICE_SECONDS
-        is_stuck = _is_stuck(server)
+        server.attempt(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
+        notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
+        is_stuck = _are_commits_stuck(server)
         # No commit is stuck, so wait briefly for the relay to say whether this server is still the
         # source.
         if not is_stuck:
-            wait([asked], timeout=STUCK_SECONDS)
-            is_stuck = _is_stuck(server)
+            wait([asked], timeout=STUCK_COMMIT_SECONDS)
+            is_stuck = _are_commits_stuck(server)
         known = asked.result() if asked.done() and not asked.exception() else None
         if known is None and not is_stuck:
-            _check_is_no_replica(server, state)
-        if known is not None and _is_replaced(known, state):
-            raise _was_replaced(address, rejoin)
+            _check_server_is_not_replica(server, state)
+        if known is not None and _is_former_source(known, state):
+            raise _replaced_source_error(address, rejoin)
         try:
-            is_told = known is not None and _warn_relay(member, channel, known, state)
+            is_told = known is not None and _report_unsafe_commits(member, channel, known, state)
         except AdminApiError as error:
-            raise _was_replaced(address, rejoin) from error
+            raise _replaced_source_error(address, rejoin) from error
         # If the relay was not told, hold the warning lock long enough for the guards to see it. Do
         # so even if semi-sync is already off, because writes resume next.
         if not is_told:
             time.sleep(max(0.0, notice_until - time.monotonic()))
-            is_stuck = is_stuck or _is_stuck(server)
+            is_stuck = is_stuck or _are_commits_stuck(server)
         _disable_semi_sync(server, state, is_stuck=is_stuck)
         report(f"semi-sync is off at {address}")
         notes = list(_follow_up_notes(state))
@@ -101,14 +105,14 @@ def switch_off(
             status = _await_status(asked)
         except KingbusError as error:
             return [*notes, _relay_not_updated_note(error)]
-        if _is_replaced(status, state):
+        if _is_former_source(status, state):
             source.shut()
             why = f"{address} was replaced, so nobody gets what it has confirmed just now"
             raise KingbusError(why, hint=rejoin)
     if status["semi_sync"] and is_source(status, state):
         try:
             if "keeps_promotions" not in status and _stop_acknowledging(member, channel):
-                return [*notes, _STILL_ASKS]
+                return [*notes, _RELAY_STILL_SEMI_SYNC_NOTE]
             wait_until(member, lambda: _stop_acknowledging(member, channel), report)
         except _RelayNotUpdatedError as error:
             return [*notes, _relay_not_updated_note(error)]
@@ -116,12 +120,12 @@ def switch_off(
     return notes
 
 
-def _was_replaced(address: str, rejoin: str) -> KingbusError:
+def _replaced_source_error(address: str, rejoin: str) -> KingbusError:
     why = f"{address} was replaced, and would confirm commits that nobody gets"
     return KingbusError(why, hint=rejoin)
 
 
-def _check_is_no_replica(server: Server, state: Facts) -> None:
+def _check_server_is_not_replica(server: Server, state: Facts) -> None:
     """Refuse a read-only server that replicates. A source is read-only too after a restart."""
     links = []
     if state.guards:
@@ -130,7 +134,7 @@ def _check_is_no_replica(server: Server, state: Facts) -> None:
             links = [link for link in server.replica_status() if link.applies]
     # A source may have a leftover channel running too, but such a channel has not connected since
     # the server started.
-    has_written = bool(written_by(state.uuid, state.executed))
+    has_written = bool(select_gtids_written_by(state.uuid, state.executed))
     if links := [link for link in links if link.source_id or not has_written]:
         raise KingbusError(
             f"{state.address} is read-only and replicates from {links[0].address}, so it may be a "
@@ -139,7 +143,9 @@ def _check_is_no_replica(server: Server, state: Facts) -> None:
         )
 
 
-def _warn_relay(member: Member, channel: str, status: SyncerStatusData, state: Facts) -> bool:
+def _report_unsafe_commits(
+    member: Member, channel: str, status: SyncerStatusData, state: Facts
+) -> bool:
     """Record in the relay's log that commits are no longer safe. Return False if the request
     failed.
 
@@ -148,12 +154,12 @@ def _warn_relay(member: Member, channel: str, status: SyncerStatusData, state: F
     if not (status["semi_sync"] and is_source(status, state)):
         return True
     body: UnsafeCommits = {
-        "source": source_of(status),
+        "source": get_source_address(status),
         "reason": "an operator has switched semi-sync off",
     }
     try:
         member.api.put_binlog_syncer_unsafe(
-            body, channel=channel, seconds=exit_notice.NOTICE_SECONDS
+            body, channel=channel, seconds=exit_notice.GUARD_WARNING_SECONDS
         )
     except AdminApiError as error:
         if error.status == CONFLICT:
@@ -162,7 +168,7 @@ def _warn_relay(member: Member, channel: str, status: SyncerStatusData, state: F
     return True
 
 
-def _is_replaced(status: SyncerStatusData, state: Facts) -> bool:
+def _is_former_source(status: SyncerStatusData, state: Facts) -> bool:
     return not is_source(status, state) and any(
         old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid
         for old in status.get("retired", ())
@@ -170,8 +176,8 @@ def _is_replaced(status: SyncerStatusData, state: Facts) -> bool:
 
 
 def _await_status(asked: Future[SyncerStatusData]) -> SyncerStatusData:
-    if not wait([asked], timeout=ANSWER_SECONDS).done:
-        raise KingbusError(f"no member has answered within {ANSWER_SECONDS:g} s")
+    if not wait([asked], timeout=RESPONSE_TIMEOUT_SECONDS).done:
+        raise KingbusError(f"no member has answered within {RESPONSE_TIMEOUT_SECONDS:g} s")
     return asked.result()
 
 
@@ -190,19 +196,19 @@ def _log_in(server: Server) -> Facts:
     Retrying helps because each client that a full server rejects occupies the reserved connection
     for a moment.
     """
-    give_up_at = time.monotonic() + ANSWER_SECONDS
+    give_up_at = time.monotonic() + RESPONSE_TIMEOUT_SECONDS
     while True:
         try:
             return look(server, is_brief=True)
         except ServerLostError as error:
             if not error.is_down:
-                error.hint = _NO_LOGIN
+                error.hint = _LOGIN_HANGS_HINT
             raise
         except ServerRefusedError as error:
             if not error.is_full:
                 raise
             if time.monotonic() >= give_up_at:
-                error.hint = _NO_CONNECTION
+                error.hint = _NO_FREE_CONNECTION_HINT
                 raise
         time.sleep(POLL_SECONDS)
 
@@ -213,19 +219,21 @@ def _disable_semi_sync(server: Server, state: Facts, *, is_stuck: bool) -> None:
     A commit that begins while this function runs is confirmed to its client, like all later
     commits.
     """
-    needs = rights.SWITCH + (rights.END_COMMITS if is_stuck else ())
+    needs = rights.SEMI_SYNC_SWITCH_PRIVILEGES + (
+        rights.KILL_COMMITS_PRIVILEGES if is_stuck else ()
+    )
     try:
         if is_stuck:
             _check_kill_privileges(server, state)
-            end_commits(server)
+            kill_committing_sessions(server)
         if state.semi_sync is not None and state.dialect.version < (8, 0):
             marker = state.semi_sync.marker
-            server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {OFF_BY_HAND}")
-        server.perform(statements.switching_off(state))
+            server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {DISABLED_BY_OPERATOR_BIT}")
+        server.perform(statements.disable_semi_sync_statements(state))
     except ServerRefusedError:
         # Check the grants, so that the error names the privileges that the user lacks.
         with suppress(ServerLostError):
-            server.require(needs + (rights.END_SESSIONS if is_stuck else ()))
+            server.require(needs + (rights.KILL_SESSIONS_PRIVILEGES if is_stuck else ()))
         raise
 
 
@@ -256,11 +264,11 @@ def _follow_up_notes(state: Facts) -> Iterator[str]:
         )
 
 
-def _is_stuck(server: Server) -> bool:
+def _are_commits_stuck(server: Server) -> bool:
     before = server.semi_sync()
     if before is None or not before.waiting:
         return False
-    time.sleep(STUCK_SECONDS)
+    time.sleep(STUCK_COMMIT_SECONDS)
     now = server.semi_sync()
     return now is not None and bool(now.waiting) and now.acknowledged == before.acknowledged
 
@@ -268,7 +276,7 @@ def _is_stuck(server: Server) -> bool:
 def _stop_acknowledging(member: Member, channel: str) -> str | None:
     try:
         member.api.patch_binlog_syncer_config(
-            {"semi_sync": False}, channel=channel, seconds=ANSWER_SECONDS
+            {"semi_sync": False}, channel=channel, seconds=RESPONSE_TIMEOUT_SECONDS
         )
     except AdminApiError as error:
         if error.status != CONFLICT:

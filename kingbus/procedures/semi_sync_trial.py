@@ -16,19 +16,19 @@ from kingbus.servers.errors import ServerLostError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import PrivilegeNeed
-from kingbus.servers.semi_sync import CONNECT_DIRECTLY, SemiSync
+from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, SemiSync
 from kingbus.servers.server import Server
 
-TIMEOUT_MILLISECONDS: Final = 1000
+TRIAL_TIMEOUT_MILLISECONDS: Final = 1000
 """The semi-sync timeout during the trial. If no acknowledgement arrives, applications wait this
 long, once.
 """
-TRIAL_SECONDS: Final = 5.0
-PAUSE_SECONDS: Final = 0.1
+ACK_TEST_DURATION_SECONDS: Final = 5.0
+POLL_INTERVAL_SECONDS: Final = 0.1
 
-_COMMIT: Final = "FLUSH ENGINE LOGS"
+_HARMLESS_LOGGED_STATEMENT: Final = "FLUSH ENGINE LOGS"
 """Every server logs this statement as a transaction, and it changes no data, also on replicas."""
-_MAY_COMMIT: Final = (
+_TEST_COMMIT_PRIVILEGES: Final = (
     PrivilegeNeed(
         purpose="test the acknowledgements while no application writes", both=("RELOAD",)
     ),
@@ -68,26 +68,26 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     if before.is_enabled and not before.is_waiting:
         # Require the privilege for a test commit, because only a commit that times out can return
         # the source to asynchronous mode.
-        state.require(_MAY_COMMIT)
+        state.require(_TEST_COMMIT_PRIVILEGES)
     if not (before.is_enabled and before.is_waiting):
         trial, back = _trial_statements(state, before)
         undo_after_failure(undo, lambda: server.perform(back), "the source", report)
         server.perform(trial)
     first = now = server.semi_sync() or before
-    may_commit = state.grants.meet(_MAY_COMMIT, state.dialect)
-    give_up_at = time.monotonic() + TRIAL_SECONDS
+    may_commit = state.grants.satisfies_needs(_TEST_COMMIT_PRIVILEGES, state.dialect)
+    give_up_at = time.monotonic() + ACK_TEST_DURATION_SECONDS
     while time.monotonic() < give_up_at:
         if may_commit and now.is_waiting and not now.waiting:
             with closing(server.twin()) as committer, suppress(ServerLostError):
-                committer.ask(_COMMIT, seconds=TRIAL_SECONDS)
+                committer.ask(_HARMLESS_LOGGED_STATEMENT, seconds=ACK_TEST_DURATION_SECONDS)
         else:
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
         now = server.semi_sync() or now
         if now.is_waiting and now.acknowledged > first.acknowledged:
             return
-        time.sleep(PAUSE_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)
     if now.is_waiting and not now.waiting and now.unacknowledged == first.unacknowledged:
-        state.require(_MAY_COMMIT)
+        state.require(_TEST_COMMIT_PRIVILEGES)
         raise KingbusError(
             f"no commit has waited at {state.address}, so the acknowledgements could not be tested",
             hint="repeat this while an application writes",
@@ -95,19 +95,22 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     raise KingbusError(
         f"the relay's acknowledgements do not arrive at {state.address}, so commits would hang",
         hint="a proxy such as MySQL Router does not pass them on. "
-        f"So {CONNECT_DIRECTLY}. Then repeat this command",
+        f"So {CONNECT_DIRECTLY_ADVICE}. Then repeat this command",
     )
 
 
 def _trial_statements(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
     """List the statements that begin the trial, and the statements that undo them."""
-    timeout, off = f"SET GLOBAL {before.variable('timeout')} =", statements.switch(before, "OFF")
+    timeout, off = (
+        f"SET GLOBAL {before.variable('timeout')} =",
+        statements.set_semi_sync_statement(before, "OFF"),
+    )
     trial = [
-        *statements.marker_statements(state),
+        *statements.persist_config_marker_statements(state),
         # Switch semi-sync off and on, because a source that has timed out would not wait otherwise.
         off,
-        f"{timeout} {TIMEOUT_MILLISECONDS}",
-        statements.switch(before, "ON"),
+        f"{timeout} {TRIAL_TIMEOUT_MILLISECONDS}",
+        statements.set_semi_sync_statement(before, "ON"),
     ]
     # A source that had fallen back to asynchronous replication is left enabled: switching semi-sync
     # off and on would make commits wait again.

@@ -104,13 +104,13 @@ class Changer:
 
         Raises ConfChangeError.
         """
-        draft = self._draft()
+        draft = self._copy_configuration()
         if draft.outgoing:
             raise ConfChangeError("can't apply simple config change in joint config")
-        self._apply(draft, changes)
+        self._apply_member_changes(draft, changes)
         if len(self._configuration.voters.incoming.voters ^ draft.incoming) > 1:
             raise ConfChangeError("more than one voter changed without entering joint config")
-        return self._finish(draft)
+        return self._finalize_configuration(draft)
 
     def enter_joint(
         self, changes: Iterable[ConfChangeSingle], *, auto_leave: bool
@@ -121,19 +121,19 @@ class Changer:
         Decisions need both majorities until the joint configuration is left. Raises
         ConfChangeError.
         """
-        draft = self._draft()
+        draft = self._copy_configuration()
         if draft.outgoing:
             raise ConfChangeError("config is already joint")
         if not draft.incoming:
             raise ConfChangeError("can't make a zero-voter config joint")
         draft.outgoing = set(draft.incoming)
-        self._apply(draft, changes)
+        self._apply_member_changes(draft, changes)
         draft.auto_leave = auto_leave
-        return self._finish(draft)
+        return self._finalize_configuration(draft)
 
     def leave_joint(self) -> tuple[Configuration, dict[int, Progress]]:
         """Leave the joint configuration by dropping its outgoing half. Raises ConfChangeError."""
-        draft = self._draft()
+        draft = self._copy_configuration()
         if not draft.outgoing:
             raise ConfChangeError("can't leave a non-joint config")
         for member in draft.learners_next:
@@ -144,9 +144,9 @@ class Changer:
             del draft.progress[member]
         draft.outgoing = set()
         draft.auto_leave = False
-        return self._finish(draft)
+        return self._finalize_configuration(draft)
 
-    def _draft(self) -> _ConfigurationDraft:
+    def _copy_configuration(self) -> _ConfigurationDraft:
         configuration = self._configuration
         _assert_consistent(configuration, self._progress)
         return _ConfigurationDraft(
@@ -159,7 +159,9 @@ class Changer:
         )
 
     @staticmethod
-    def _finish(draft: _ConfigurationDraft) -> tuple[Configuration, dict[int, Progress]]:
+    def _finalize_configuration(
+        draft: _ConfigurationDraft,
+    ) -> tuple[Configuration, dict[int, Progress]]:
         configuration = Configuration(
             voters=JointConfig(
                 MajorityConfig.of(draft.incoming), MajorityConfig.of(draft.outgoing)
@@ -171,7 +173,9 @@ class Changer:
         _assert_consistent(configuration, draft.progress)
         return configuration, {member: draft.progress[member] for member in sorted(draft.progress)}
 
-    def _apply(self, draft: _ConfigurationDraft, changes: Iterable[ConfChangeSingle]) -> None:
+    def _apply_member_changes(
+        self, draft: _ConfigurationDraft, changes: Iterable[ConfChangeSingle]
+    ) -> None:
         for change in changes:
             member = change.node_id
             if member == NONE:
@@ -182,7 +186,7 @@ class Changer:
                 case ConfChangeType.ADD_LEARNER_NODE:
                     self._make_learner(draft, member)
                 case ConfChangeType.REMOVE_NODE:
-                    self._remove(draft, member)
+                    self._remove_member(draft, member)
                 case ConfChangeType.UPDATE_NODE:
                     pass  # An update changes only the context, not the configuration.
         if not draft.incoming:
@@ -206,7 +210,7 @@ class Changer:
             return
         if progress.is_learner:
             return
-        self._remove(draft, member)
+        self._remove_member(draft, member)
         draft.progress[member] = progress
         if member in draft.outgoing:
             draft.learners_next.add(member)
@@ -215,7 +219,7 @@ class Changer:
             draft.learners.add(member)
 
     @staticmethod
-    def _remove(draft: _ConfigurationDraft, member: int) -> None:
+    def _remove_member(draft: _ConfigurationDraft, member: int) -> None:
         draft.incoming.discard(member)
         draft.learners.discard(member)
         draft.learners_next.discard(member)

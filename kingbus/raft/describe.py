@@ -25,19 +25,20 @@ DATA_SHOWN_MAX = 1024
 text.
 """
 
-_OPERATIONS = {
+_CONF_CHANGE_LETTERS = {
     ConfChangeType.ADD_NODE: "v",
     ConfChangeType.ADD_LEARNER_NODE: "l",
     ConfChangeType.REMOVE_NODE: "r",
     ConfChangeType.UPDATE_NODE: "u",
 }
-_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}
+_CHARACTER_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}
 
 
 def quote(data: bytes) -> str:
     """Format data in double quotes, escaping everything but printable ASCII."""
     text = "".join(
-        _ESCAPES.get(chr(byte)) or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}")
+        _CHARACTER_ESCAPES.get(chr(byte))
+        or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}")
         for byte in data[:DATA_SHOWN_MAX]
     )
     more = f"...({len(data)} bytes)" if len(data) > DATA_SHOWN_MAX else ""
@@ -55,7 +56,7 @@ def describe_id(node_id: int) -> str:
     return f"{node_id:x}"
 
 
-def _ids(ids: tuple[int, ...]) -> str:
+def _format_member_ids(ids: tuple[int, ...]) -> str:
     return "[" + " ".join(map(str, ids)) + "]"
 
 
@@ -63,7 +64,7 @@ def describe_operations(changes: tuple[ConfChangeSingle, ...]) -> str:
     """Format a configuration change's operations as in `v1 l2 r3 u4`: voter, learner, remove,
     update.
     """
-    return " ".join(f"{_OPERATIONS[change.type]}{change.node_id}" for change in changes)
+    return " ".join(f"{_CONF_CHANGE_LETTERS[change.type]}{change.node_id}" for change in changes)
 
 
 def describe_conf_change(change: ConfChangeV2) -> str:
@@ -90,8 +91,10 @@ def describe_entries(entries: list[Entry]) -> str:
 def describe_conf_state(conf_state: ConfState) -> str:
     """Format the voters and learners of a stored configuration."""
     return (
-        f"Voters:{_ids(conf_state.voters)} VotersOutgoing:{_ids(conf_state.voters_outgoing)} "
-        f"Learners:{_ids(conf_state.learners)} LearnersNext:{_ids(conf_state.learners_next)} "
+        f"Voters:{_format_member_ids(conf_state.voters)} "
+        f"VotersOutgoing:{_format_member_ids(conf_state.voters_outgoing)} "
+        f"Learners:{_format_member_ids(conf_state.learners)} "
+        f"LearnersNext:{_format_member_ids(conf_state.learners_next)} "
         f"AutoLeave:{str(conf_state.auto_leave).lower()}"
     )
 

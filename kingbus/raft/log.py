@@ -210,7 +210,7 @@ class RaftLog:
         self.commit_to(index)
         return True
 
-    def _max_appliable(self, *, allow_unstable: bool) -> int:
+    def _get_last_appliable_index(self, *, allow_unstable: bool) -> int:
         if allow_unstable:
             return self.committed
         return min(self.committed, self.unstable.offset - 1)
@@ -221,7 +221,7 @@ class RaftLog:
             not self._applying_paused
             and not self.is_unreadable
             and self.unstable.snapshot is None  # A pending snapshot must be applied first.
-            and self.applying < self._max_appliable(allow_unstable=allow_unstable)
+            and self.applying < self._get_last_appliable_index(allow_unstable=allow_unstable)
         )
 
     def next_committed(self, *, allow_unstable: bool) -> list[Entry]:
@@ -232,7 +232,7 @@ class RaftLog:
             return []
         room = self._max_applying_size - self._applying_size
         assert room > 0, (self._max_applying_size, self._applying_size)
-        end = self._max_appliable(allow_unstable=allow_unstable) + 1
+        end = self._get_last_appliable_index(allow_unstable=allow_unstable) + 1
         try:
             entries = self.slice(self.applying + 1, end, room)
         except UnreadableError:
@@ -252,7 +252,7 @@ class RaftLog:
         # some are applied. Otherwise a large backlog would be given out in many small pieces.
         self._applying_paused = (
             self._applying_size >= self._max_applying_size
-            or index < self._max_appliable(allow_unstable=allow_unstable)
+            or index < self._get_last_appliable_index(allow_unstable=allow_unstable)
         )
 
     def applied_to(self, index: int, size: int) -> None:

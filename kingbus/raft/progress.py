@@ -91,23 +91,23 @@ class Progress:
         match.
         """
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
-        self._reset(ProgressState.PROBE)
+        self._reset_to_state(ProgressState.PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
         """Enter the replicate state, which streams entries from the known match on."""
-        self._reset(ProgressState.REPLICATE)
+        self._reset_to_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
         """Enter the snapshot state, which waits until the peer has the snapshot at `index`."""
-        self._reset(ProgressState.SNAPSHOT)
+        self._reset_to_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
 
-    def _reset(self, state: ProgressState) -> None:
+    def _reset_to_state(self, state: ProgressState) -> None:
         self.is_paused_by_flow = False
         self.pending_snapshot = 0
         self.state = state

@@ -60,19 +60,21 @@ CAMPAIGN_TRANSFER = b"CampaignTransfer"
 request even while they still hear from the current leader.
 """
 
-_VOTE_REQUESTS = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
-VOTES = _VOTE_REQUESTS | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
+_VOTE_REQUEST_TYPES = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
+VOTES = _VOTE_REQUEST_TYPES | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
 """The message types whose term is the term being voted on, which may differ from the sender's
 term.
 """
-_AFTER_APPEND = frozenset((MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP))
-_FROM_LEADER = frozenset((MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP))
-_WITHOUT_TERM = frozenset((MessageType.PROP, MessageType.READ_INDEX))
-_VOTE_RESPONSE = {
+_TYPES_SENT_AFTER_SYNC = frozenset(
+    (MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
+)
+_LEADER_MESSAGE_TYPES = frozenset((MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP))
+_TERMLESS_MESSAGE_TYPES = frozenset((MessageType.PROP, MessageType.READ_INDEX))
+_VOTE_RESPONSE_TYPES = {
     MessageType.VOTE: MessageType.VOTE_RESP,
     MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESP,
 }
-_Handler = Callable[[Message], None]
+_MessageHandler = Callable[[Message], None]
 
 
 class Raft:
@@ -168,7 +170,7 @@ class Raft:
 
     # These methods send messages to peers.
 
-    def _send(self, message: Message) -> None:
+    def _queue_message(self, message: Message) -> None:
         """Queue a message; sets the sender, and the term unless the message type sets its own."""
         if message.from_ == NONE:
             message.from_ = self.id
@@ -178,16 +180,16 @@ class Raft:
             assert message.term != 0, f"term must be set when sending {kind}"
         else:
             assert message.term == 0, f"term must not be set when sending {kind}"
-            if kind not in _WITHOUT_TERM:
+            if kind not in _TERMLESS_MESSAGE_TYPES:
                 message.term = self.term
-        if kind in _AFTER_APPEND:
+        if kind in _TYPES_SENT_AFTER_SYNC:
             self.messages_after_append.append(message)
         else:
             assert message.to != self.id, f"{kind} to itself"
             self.messages.append(message)
 
     def _forward_to_leader(self, message: Message) -> None:
-        self._send(replace(message, to=self.leader_id, term=0))
+        self._queue_message(replace(message, to=self.leader_id, term=0))
 
     def send_append(self, to: int) -> None:
         """Send the next log entries to a peer. The message is sent even without entries, because it
@@ -220,7 +222,7 @@ class Raft:
             return False
         if not entries and not send_if_empty:
             return False
-        self._send(
+        self._queue_message(
             Message(
                 MessageType.APP,
                 to,
@@ -264,7 +266,7 @@ class Raft:
         self.logger.debug(
             "%x paused sending replication messages to %x [%s]", self.id, to, progress
         )
-        self._send(Message(MessageType.SNAP, to, snapshot=snapshot))
+        self._queue_message(Message(MessageType.SNAP, to, snapshot=snapshot))
         return True
 
     def broadcast_append(self) -> None:
@@ -281,15 +283,17 @@ class Raft:
                 continue
             # A follower must not learn of commits beyond what its log is known to share.
             commit = min(progress.match, self.log.committed)
-            self._send(Message(MessageType.HEARTBEAT, peer, commit=commit, context=context))
+            self._queue_message(
+                Message(MessageType.HEARTBEAT, peer, commit=commit, context=context)
+            )
             progress.note_sent_commit(commit)
 
     def _send_timeout_now(self, to: int) -> None:
-        self._send(Message(MessageType.TIMEOUT_NOW, to))
+        self._queue_message(Message(MessageType.TIMEOUT_NOW, to))
 
     # These methods change the node's role.
 
-    def _reset(self, term: int) -> None:
+    def _reset_for_term(self, term: int) -> None:
         assert term >= self.term, f"term would fall from {self.term} to {term}"
         if term != self.term:
             self.term = term
@@ -319,14 +323,14 @@ class Raft:
         """Make this node a follower of `leader_id` in `term`. A `leader_id` of 0 means that the
         leader is unknown.
         """
-        self._reset(term)
+        self._reset_for_term(term)
         self.leader_id = leader_id
         self.role = Role.FOLLOWER
         self.logger.info("%x became follower at term %d", self.id, self.term)
 
     def _become_candidate(self) -> None:
         assert self.role is not Role.LEADER, "a leader does not campaign"
-        self._reset(self.term + 1)
+        self._reset_for_term(self.term + 1)
         self._cast_vote(self.id)
         self.role = Role.CANDIDATE
         self.logger.info("%x became candidate at term %d", self.id, self.term)
@@ -341,7 +345,7 @@ class Raft:
 
     def _become_leader(self) -> None:
         assert self.role is not Role.FOLLOWER, "a follower becomes candidate first"
-        self._reset(self.term)
+        self._reset_for_term(self.term)
         self.leader_id = self.id
         self.role = Role.LEADER
         own = self.progress[self.id]
@@ -397,36 +401,36 @@ class Raft:
     def step(self, message: Message) -> None:
         """Process one message. Raises ProposalDroppedError and MalformedMessageError."""
         if message.term > self.term:
-            if not self._take_higher_term(message):
+            if not self._handle_higher_term(message):
                 return
         elif 0 < message.term < self.term:
             self._answer_lower_term(message)
             return
         kind = message.type
-        if kind in _VOTE_REQUESTS:
+        if kind in _VOTE_REQUEST_TYPES:
             self._handle_vote_request(message)
         elif kind is MessageType.HUP:
-            self._hup(pre_vote=self.config.pre_vote)
+            self._start_election_if_allowed(pre_vote=self.config.pre_vote)
         elif kind is MessageType.STORAGE_APPEND_RESP:
             if message.index != 0:
                 self.log.unstable.stable_to(message.log_term, message.index)
             if message.snapshot is not None:
-                self._applied_snapshot(message.snapshot)
+                self._record_applied_snapshot(message.snapshot)
         elif kind is MessageType.STORAGE_APPLY_RESP:
             if message.entries:
-                self._applied_to(message.entries[-1].index, entries_size(message.entries))
+                self._record_applied_index(message.entries[-1].index, entries_size(message.entries))
                 self._reduce_uncommitted_size(payloads_size(message.entries))
         else:
             handler = self._handlers[self.role].get(kind)
             if handler is not None:
                 handler(message)
 
-    def _take_higher_term(self, message: Message) -> bool:
+    def _handle_higher_term(self, message: Message) -> bool:
         """Handle a message with a higher term than this node's. Returns False if the message must
         be ignored.
         """
         kind = message.type
-        if kind in _VOTE_REQUESTS:
+        if kind in _VOTE_REQUEST_TYPES:
             forced = message.context == CAMPAIGN_TRANSFER
             in_lease = (
                 self.config.check_quorum
@@ -464,7 +468,7 @@ class Raft:
             message.from_,
             message.term,
         )
-        leader_id = message.from_ if kind in _FROM_LEADER else NONE
+        leader_id = message.from_ if kind in _LEADER_MESSAGE_TYPES else NONE
         self.become_follower(message.term, leader_id)
         return True
 
@@ -477,12 +481,12 @@ class Raft:
             # Answer, so that the leader learns this member's higher term; until then the member
             # ignores the leader. A campaign would not spread the term with leases or pre-vote, or
             # if the member cannot campaign.
-            self._send(Message(MessageType.APP_RESP, message.from_))
+            self._queue_message(Message(MessageType.APP_RESP, message.from_))
         elif kind is MessageType.PRE_VOTE:
             # Reject explicitly, so that two members with pre-vote and different terms do not wait
             # for each other.
             self._log_vote("rejected", message)
-            self._send(
+            self._queue_message(
                 Message(MessageType.PRE_VOTE_RESP, message.from_, term=self.term, reject=True)
             )
         elif kind is MessageType.STORAGE_APPEND_RESP:
@@ -498,7 +502,7 @@ class Raft:
                     message.term,
                 )
             if message.snapshot is not None:
-                self._applied_snapshot(message.snapshot)
+                self._record_applied_snapshot(message.snapshot)
         else:
             self.logger.info(
                 "%x [term: %d] ignored a %s message with lower term from %x [term: %d]",
@@ -511,7 +515,7 @@ class Raft:
 
     # These methods run elections.
 
-    def _hup(self, *, pre_vote: bool, transfer: bool = False) -> None:
+    def _start_election_if_allowed(self, *, pre_vote: bool, transfer: bool = False) -> None:
         if self.role is Role.LEADER:
             self.logger.debug("%x ignoring MsgHup because already leader", self.id)
             return
@@ -540,7 +544,7 @@ class Raft:
         for voter in sorted(self.configuration.voters.ids):
             if voter == self.id:
                 # The node's own vote counts once it is durable, like all others.
-                self._send(Message(_VOTE_RESPONSE[kind], voter, term=term))
+                self._queue_message(Message(_VOTE_RESPONSE_TYPES[kind], voter, term=term))
                 continue
             self.logger.info(
                 "%x [logterm: %d, index: %d] sent %s request to %x at term %d",
@@ -551,7 +555,7 @@ class Raft:
                 voter,
                 self.term,
             )
-            self._send(
+            self._queue_message(
                 Message(
                     kind,
                     voter,
@@ -575,13 +579,17 @@ class Raft:
             self._log_vote("cast", message)
             # Answer with the request's term, because a pre-vote is granted for a term that has not
             # begun.
-            self._send(Message(_VOTE_RESPONSE[kind], message.from_, term=message.term))
+            self._queue_message(
+                Message(_VOTE_RESPONSE_TYPES[kind], message.from_, term=message.term)
+            )
             if kind is MessageType.VOTE:
                 self.election_elapsed = 0
                 self._cast_vote(message.from_)
         else:
             self._log_vote("rejected", message)
-            self._send(Message(_VOTE_RESPONSE[kind], message.from_, term=self.term, reject=True))
+            self._queue_message(
+                Message(_VOTE_RESPONSE_TYPES[kind], message.from_, term=self.term, reject=True)
+            )
 
     def _log_vote(self, verb: str, message: Message) -> None:
         last_term, last_index = self.log.last_entry_id()
@@ -612,7 +620,7 @@ class Raft:
         granted = sum(voters)
         return granted, len(voters) - granted, self.configuration.voters.vote_result(self.votes)
 
-    def _candidate_vote_response(self, message: Message) -> None:
+    def _handle_vote_response(self, message: Message) -> None:
         pre_vote = self.role is Role.PRE_CANDIDATE
         if pre_vote != (message.type is MessageType.PRE_VOTE_RESP):
             # Ignore a vote response during a pre-vote, and a pre-vote response during a real
@@ -651,20 +659,22 @@ class Raft:
 
     # These methods handle a leader's messages on followers and candidates.
 
-    def _follow_append(self, message: Message) -> None:
-        self._follow(message)
+    def _handle_leader_append(self, message: Message) -> None:
+        self._accept_sender_as_leader(message)
         self._handle_append(message)
 
-    def _follow_heartbeat(self, message: Message) -> None:
-        self._follow(message)
+    def _handle_leader_heartbeat(self, message: Message) -> None:
+        self._accept_sender_as_leader(message)
         self.log.commit_to(message.commit)
-        self._send(Message(MessageType.HEARTBEAT_RESP, message.from_, context=message.context))
+        self._queue_message(
+            Message(MessageType.HEARTBEAT_RESP, message.from_, context=message.context)
+        )
 
-    def _follow_snapshot(self, message: Message) -> None:
-        self._follow(message)
+    def _handle_leader_snapshot(self, message: Message) -> None:
+        self._accept_sender_as_leader(message)
         self._handle_snapshot(message)
 
-    def _follow(self, message: Message) -> None:
+    def _accept_sender_as_leader(self, message: Message) -> None:
         """Accept the message's sender as the leader of this term, and restart the election
         timer.
         """
@@ -685,11 +695,13 @@ class Raft:
                 f"{entries[0].index} to {entries[-1].index}, {len(entries)} in all"
             )
         if message.index < self.log.committed:
-            self._send(Message(MessageType.APP_RESP, message.from_, index=self.log.committed))
+            self._queue_message(
+                Message(MessageType.APP_RESP, message.from_, index=self.log.committed)
+            )
             return
         last_new = self.log.maybe_append(message.log_term, message.index, entries, message.commit)
         if last_new is not None:
-            self._send(Message(MessageType.APP_RESP, message.from_, index=last_new))
+            self._queue_message(Message(MessageType.APP_RESP, message.from_, index=last_new))
             return
         self.logger.debug(
             "%x [logterm: %d, index: %d] rejected MsgApp [logterm: %d, index: %d] from %x",
@@ -705,7 +717,7 @@ class Raft:
         hint, hint_term = self.log.find_conflict_by_term(
             min(message.index, self.log.last_index()), message.log_term
         )
-        self._send(
+        self._queue_message(
             Message(
                 MessageType.APP_RESP,
                 message.from_,
@@ -720,7 +732,7 @@ class Raft:
         snapshot = message.snapshot
         if snapshot is None or snapshot.is_empty:
             raise MalformedMessageError(f"snapshot message from {message.from_:x} has no snapshot")
-        restored = self._restore(snapshot)
+        restored = self._restore_from_snapshot(snapshot)
         self.logger.info(
             "%x [commit: %d] %s snapshot [index: %d, term: %d]",
             self.id,
@@ -730,9 +742,9 @@ class Raft:
             snapshot.term,
         )
         index = self.log.last_index() if restored else self.log.committed
-        self._send(Message(MessageType.APP_RESP, message.from_, index=index))
+        self._queue_message(Message(MessageType.APP_RESP, message.from_, index=index))
 
-    def _restore(self, snapshot: Snapshot) -> bool:
+    def _restore_from_snapshot(self, snapshot: Snapshot) -> bool:
         """Replace the log and the configuration with a snapshot. Returns False if that is not
         needed or not allowed.
         """
@@ -792,9 +804,9 @@ class Raft:
 
     # These methods handle the messages that only a follower acts on.
 
-    def _follower_proposal(self, message: Message) -> None:
+    def _forward_proposal(self, message: Message) -> None:
         if self.leader_id == NONE:
-            self._refuse_without_leader(message)
+            self._drop_leaderless_proposal(message)
         if self.config.disable_proposal_forwarding:
             self.logger.info(
                 "%x not forwarding to leader %x at term %d; dropping proposal",
@@ -805,11 +817,11 @@ class Raft:
             raise ProposalDroppedError
         self._forward_to_leader(message)
 
-    def _refuse_without_leader(self, _message: Message) -> None:
+    def _drop_leaderless_proposal(self, _message: Message) -> None:
         self.logger.info("%x no leader at term %d; dropping proposal", self.id, self.term)
         raise ProposalDroppedError
 
-    def _follower_transfer_leader(self, message: Message) -> None:
+    def _forward_leader_transfer(self, message: Message) -> None:
         if self.leader_id == NONE:
             self.logger.info(
                 "%x no leader at term %d; dropping leader transfer msg", self.id, self.term
@@ -817,7 +829,7 @@ class Raft:
             return
         self._forward_to_leader(message)
 
-    def _follower_timeout_now(self, message: Message) -> None:
+    def _handle_timeout_now(self, message: Message) -> None:
         self.logger.info(
             "%x [term %d] received MsgTimeoutNow from %x and starts an election to get leadership.",
             self.id,
@@ -825,9 +837,9 @@ class Raft:
             message.from_,
         )
         # Start the election without a pre-vote, because the leader has just asked to be replaced.
-        self._hup(pre_vote=False, transfer=True)
+        self._start_election_if_allowed(pre_vote=False, transfer=True)
 
-    def _follower_forget_leader(self, _message: Message) -> None:
+    def _handle_forget_leader(self, _message: Message) -> None:
         if self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             # Refuse to forget the leader, because lease-based reads rely on nobody being elected
             # during the leader's lease.
@@ -839,7 +851,7 @@ class Raft:
             )
             self.leader_id = NONE
 
-    def _follower_read_index(self, message: Message) -> None:
+    def _forward_read_index(self, message: Message) -> None:
         if self.leader_id == NONE:
             self.logger.info(
                 "%x no leader at term %d; dropping index reading msg", self.id, self.term
@@ -847,12 +859,12 @@ class Raft:
             return
         self._forward_to_leader(message)
 
-    def _follower_read_index_response(self, message: Message) -> None:
+    def _handle_read_index_response(self, message: Message) -> None:
         self.read_states.append(ReadState(message.index, message.context))
 
     # These methods handle proposals on the leader.
 
-    def _leader_proposal(self, message: Message) -> None:
+    def _handle_proposal_as_leader(self, message: Message) -> None:
         assert message.entries, "a proposal has entries"
         if self.id not in self.progress:
             # This leader was removed from the cluster.
@@ -869,7 +881,7 @@ class Raft:
         entries = []
         for position, entry in enumerate(message.entries):
             if entry.type is not EntryType.NORMAL:
-                refusal = self._refuse_conf_change(entry, pending_conf_index)
+                refusal = self._find_conf_change_error(entry, pending_conf_index)
                 if refusal is None:
                     pending_conf_index = self.log.last_index() + position + 1
                 else:
@@ -880,7 +892,7 @@ class Raft:
         self.pending_conf_index = pending_conf_index
         self.broadcast_append()
 
-    def _refuse_conf_change(self, entry: Entry, pending_conf_index: int) -> str | None:
+    def _find_conf_change_error(self, entry: Entry, pending_conf_index: int) -> str | None:
         """Return why the configuration change in this entry may not be proposed now, or None if it
         may.
         """
@@ -908,7 +920,7 @@ class Raft:
             # configuration. Try it now, because a committed change that cannot be applied would
             # stop every node.
             try:
-                self._changer().change(change)
+                self._make_config_changer().change(change)
             except ConfChangeError as error:
                 why = str(error)
         if why is not None:
@@ -949,7 +961,7 @@ class Raft:
         last_index = self.log.append(entries)
         # The leader acknowledges its own entries like a peer, so they count towards the majority
         # only once they are durable.
-        self._send(Message(MessageType.APP_RESP, self.id, index=last_index))
+        self._queue_message(Message(MessageType.APP_RESP, self.id, index=last_index))
         return True
 
     def _reduce_uncommitted_size(self, size: int) -> None:
@@ -961,16 +973,16 @@ class Raft:
         """Advance the commit index to the highest entry that a quorum has, if that entry is of the
         current term.
         """
-        index = self.configuration.voters.committed_index(self._match_index)
+        index = self.configuration.voters.committed_index(self._get_peer_match_index)
         return self.log.maybe_commit(self.term, index)
 
-    def _match_index(self, peer: int) -> int | None:
+    def _get_peer_match_index(self, peer: int) -> int | None:
         progress = self.progress.get(peer)
         return None if progress is None else progress.match
 
     # These methods handle the peers' responses on the leader.
 
-    def _leader_append_response(self, message: Message) -> None:
+    def _handle_append_response(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None:
             return
@@ -1040,7 +1052,7 @@ class Raft:
                 progress.become_probe()
             self.send_append(peer)
 
-    def _leader_heartbeat_response(self, message: Message) -> None:
+    def _handle_heartbeat_response(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None:
             return
@@ -1054,7 +1066,7 @@ class Raft:
             self.read_only.acknowledge(message.from_, message.context)
             self._release_confirmed_reads()
 
-    def _leader_snapshot_status(self, message: Message) -> None:
+    def _handle_snapshot_status(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
             return
@@ -1072,7 +1084,7 @@ class Raft:
         # not, wait for a heartbeat before trying again.
         progress.is_paused_by_flow = True
 
-    def _leader_unreachable(self, message: Message) -> None:
+    def _handle_unreachable_peer(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None:
             return
@@ -1095,10 +1107,10 @@ class Raft:
 
     # These methods handle the leader's timers and leadership transfers.
 
-    def _leader_beat(self, _message: Message) -> None:
+    def _handle_heartbeat_timer(self, _message: Message) -> None:
         self.broadcast_heartbeat()
 
-    def _leader_check_quorum(self, _message: Message) -> None:
+    def _step_down_without_quorum(self, _message: Message) -> None:
         active = {
             peer: progress.recent_active or peer == self.id
             for peer, progress in self.progress.items()
@@ -1110,7 +1122,7 @@ class Raft:
             if peer != self.id:
                 progress.recent_active = False
 
-    def _leader_transfer(self, message: Message) -> None:
+    def _handle_leader_transfer(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None:
             return
@@ -1166,16 +1178,16 @@ class Raft:
         # earlier leaders acknowledged.
         return self.log.term_or_zero(self.log.committed) == self.term
 
-    def _leader_read_index(self, message: Message) -> None:
+    def _handle_read_index_request(self, message: Message) -> None:
         if not self._has_committed_in_term:
             if len(self.reads_before_commit) >= PENDING_MAX:
-                self._drop_read()
+                self._log_dropped_read()
             else:
                 self.reads_before_commit.append(message)
             return
         self._start_read(message)
 
-    def _drop_read(self) -> None:
+    def _log_dropped_read(self) -> None:
         self.logger.warning("%x too many reads are waiting; dropping index reading msg", self.id)
 
     def _start_read(self, message: Message) -> None:
@@ -1186,7 +1198,7 @@ class Raft:
         if alone or self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             self._answer_read(read)
         elif self.read_only.is_full:
-            self._drop_read()
+            self._log_dropped_read()
         else:
             self.read_only.add(read)
             self.broadcast_heartbeat()
@@ -1205,7 +1217,7 @@ class Raft:
         if read.from_ == self.id:
             self.read_states.append(ReadState(read.index, read.context))
         else:
-            self._send(
+            self._queue_message(
                 Message(
                     MessageType.READ_INDEX_RESP,
                     read.from_,
@@ -1216,7 +1228,7 @@ class Raft:
 
     # These methods record which entries have been applied.
 
-    def _applied_to(self, index: int, size: int) -> None:
+    def _record_applied_index(self, index: int, size: int) -> None:
         # Never lower the applied index, because a snapshot may have replaced the entries that were
         # being applied.
         index = max(index, self.log.applied)
@@ -1243,13 +1255,13 @@ class Raft:
                     self.configuration,
                 )
 
-    def _applied_snapshot(self, snapshot: Snapshot) -> None:
+    def _record_applied_snapshot(self, snapshot: Snapshot) -> None:
         self.log.unstable.stable_snapshot_to(snapshot.index)
-        self._applied_to(snapshot.index, 0)
+        self._record_applied_index(snapshot.index, 0)
 
     # These methods change the cluster's membership.
 
-    def _changer(self) -> confchange.Changer:
+    def _make_config_changer(self) -> confchange.Changer:
         return confchange.Changer(
             self.configuration,
             self.progress,
@@ -1264,7 +1276,7 @@ class Raft:
         """
         if 0 < index <= self.conf_index:
             return self.configuration.conf_state
-        changed = self._changer().change(change)
+        changed = self._make_config_changer().change(change)
         self.conf_index = max(self.conf_index, index)
         return self.switch_to_configuration(*changed)
 
@@ -1305,44 +1317,44 @@ class Raft:
             self.lead_transferee = NONE
         return conf_state
 
-    def _make_handlers(self) -> dict[Role, dict[MessageType, _Handler]]:
+    def _make_handlers(self) -> dict[Role, dict[MessageType, _MessageHandler]]:
         """Build the table of each role's handlers for messages of the current term.
 
         Missing types are ignored: a leader does not follow appends, and a candidate does not answer
         reads.
         """
-        follow: dict[MessageType, _Handler] = {
-            MessageType.APP: self._follow_append,
-            MessageType.HEARTBEAT: self._follow_heartbeat,
-            MessageType.SNAP: self._follow_snapshot,
+        follow: dict[MessageType, _MessageHandler] = {
+            MessageType.APP: self._handle_leader_append,
+            MessageType.HEARTBEAT: self._handle_leader_heartbeat,
+            MessageType.SNAP: self._handle_leader_snapshot,
         }
-        candidate: dict[MessageType, _Handler] = {
+        candidate: dict[MessageType, _MessageHandler] = {
             **follow,
-            MessageType.PROP: self._refuse_without_leader,
-            MessageType.VOTE_RESP: self._candidate_vote_response,
-            MessageType.PRE_VOTE_RESP: self._candidate_vote_response,
+            MessageType.PROP: self._drop_leaderless_proposal,
+            MessageType.VOTE_RESP: self._handle_vote_response,
+            MessageType.PRE_VOTE_RESP: self._handle_vote_response,
         }
         return {
             Role.FOLLOWER: {
                 **follow,
-                MessageType.PROP: self._follower_proposal,
-                MessageType.TRANSFER_LEADER: self._follower_transfer_leader,
-                MessageType.TIMEOUT_NOW: self._follower_timeout_now,
-                MessageType.FORGET_LEADER: self._follower_forget_leader,
-                MessageType.READ_INDEX: self._follower_read_index,
-                MessageType.READ_INDEX_RESP: self._follower_read_index_response,
+                MessageType.PROP: self._forward_proposal,
+                MessageType.TRANSFER_LEADER: self._forward_leader_transfer,
+                MessageType.TIMEOUT_NOW: self._handle_timeout_now,
+                MessageType.FORGET_LEADER: self._handle_forget_leader,
+                MessageType.READ_INDEX: self._forward_read_index,
+                MessageType.READ_INDEX_RESP: self._handle_read_index_response,
             },
             Role.CANDIDATE: candidate,
             Role.PRE_CANDIDATE: candidate,
             Role.LEADER: {
-                MessageType.BEAT: self._leader_beat,
-                MessageType.CHECK_QUORUM: self._leader_check_quorum,
-                MessageType.PROP: self._leader_proposal,
-                MessageType.READ_INDEX: self._leader_read_index,
-                MessageType.APP_RESP: self._leader_append_response,
-                MessageType.HEARTBEAT_RESP: self._leader_heartbeat_response,
-                MessageType.SNAP_STATUS: self._leader_snapshot_status,
-                MessageType.UNREACHABLE: self._leader_unreachable,
-                MessageType.TRANSFER_LEADER: self._leader_transfer,
+                MessageType.BEAT: self._handle_heartbeat_timer,
+                MessageType.CHECK_QUORUM: self._step_down_without_quorum,
+                MessageType.PROP: self._handle_proposal_as_leader,
+                MessageType.READ_INDEX: self._handle_read_index_request,
+                MessageType.APP_RESP: self._handle_append_response,
+                MessageType.HEARTBEAT_RESP: self._handle_heartbeat_response,
+                MessageType.SNAP_STATUS: self._handle_snapshot_status,
+                MessageType.UNREACHABLE: self._handle_unreachable_peer,
+                MessageType.TRANSFER_LEADER: self._handle_leader_transfer,
             },
         }

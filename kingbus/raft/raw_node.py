@@ -52,7 +52,7 @@ from kingbus.raft.types import (
     entries_size,
 )
 
-_WITHOUT_PROGRESS: dict[int, ProgressStatus] = {}
+_EMPTY_PROGRESS_MAP: dict[int, ProgressStatus] = {}
 
 
 class RawNode:
@@ -198,19 +198,19 @@ class RawNode:
             or raft.messages_after_append
             or unstable.has_next_entries
             or raft.log.has_next_committed(allow_unstable=not self._async)
-            or self._hard_state_changed() is not None
+            or self._get_changed_hard_state() is not None
             or unstable.next_snapshot() is not None
             or raft.read_states
-            or self._soft_state_changed() is not None
+            or self._get_changed_soft_state() is not None
         )
 
-    def _soft_state_changed(self) -> SoftState | None:
+    def _get_changed_soft_state(self) -> SoftState | None:
         raft, previous = self._raft, self._previous_soft_state
         if raft.leader_id == previous.leader_id and raft.role is previous.role:
             return None
         return raft.soft_state
 
-    def _hard_state_changed(self) -> HardState | None:
+    def _get_changed_hard_state(self) -> HardState | None:
         raft, previous = self._raft, self._previous_hard_state
         if (
             raft.log.committed == previous.commit
@@ -226,8 +226,8 @@ class RawNode:
         """
         raft, log = self._raft, self._raft.log
         assert not self._steps_on_advance, "two Readys without advance() between them"
-        soft_state = self._soft_state_changed()
-        hard_state = self._hard_state_changed()
+        soft_state = self._get_changed_soft_state()
+        hard_state = self._get_changed_hard_state()
         ready = Ready(
             soft_state=soft_state,
             hard_state=hard_state,
@@ -247,7 +247,7 @@ class RawNode:
         if self._async:
             self._add_storage_messages(ready)
         else:
-            self._keep_steps_for_advance(ready)
+            self._defer_messages_until_advance(ready)
         if soft_state is not None:
             self._previous_soft_state = soft_state
         if hard_state is not None:
@@ -262,7 +262,7 @@ class RawNode:
             )
         return ready
 
-    def _keep_steps_for_advance(self, ready: Ready) -> None:
+    def _defer_messages_until_advance(self, ready: Ready) -> None:
         raft = self._raft
         for message in raft.messages_after_append:
             if message.to == raft.id:
@@ -270,9 +270,9 @@ class RawNode:
             else:
                 ready.messages.append(message)
         if raft.log.unstable.entries or ready.snapshot is not None:
-            self._steps_on_advance.append(self._append_response(ready.snapshot))
+            self._steps_on_advance.append(self._build_append_response(ready.snapshot))
         if ready.committed_entries:
-            self._steps_on_advance.append(self._apply_response(ready.committed_entries))
+            self._steps_on_advance.append(self._build_apply_response(ready.committed_entries))
 
     def _add_storage_messages(self, ready: Ready) -> None:
         raft = self._raft
@@ -287,7 +287,7 @@ class RawNode:
             hard_state = ready.hard_state or HardState()
             responses = raft.messages_after_append
             if raft.log.unstable.entries or ready.snapshot is not None:
-                responses.append(self._append_response(ready.snapshot))
+                responses.append(self._build_append_response(ready.snapshot))
             ready.messages.append(
                 Message(
                     MessageType.STORAGE_APPEND,
@@ -308,11 +308,11 @@ class RawNode:
                     to=APPLY_THREAD,
                     from_=raft.id,
                     entries=ready.committed_entries,
-                    responses=[self._apply_response(ready.committed_entries)],
+                    responses=[self._build_apply_response(ready.committed_entries)],
                 )
             )
 
-    def _append_response(self, snapshot: Snapshot | None) -> Message:
+    def _build_append_response(self, snapshot: Snapshot | None) -> Message:
         """Build the response that tells the core up to which entry its log is durable.
 
         The response carries the current term. If the term rises before it arrives, it is ignored,
@@ -332,7 +332,7 @@ class RawNode:
             response.log_term, response.index = raft.log.last_entry_id()
         return response
 
-    def _apply_response(self, entries: list[Entry]) -> Message:
+    def _build_apply_response(self, entries: list[Entry]) -> Message:
         return Message(
             MessageType.STORAGE_APPLY_RESP, to=self._raft.id, from_=APPLY_THREAD, entries=entries
         )
@@ -352,7 +352,7 @@ class RawNode:
         """Return a copy of the node's complete status."""
         raft = self._raft
         basic = self.basic_status()
-        progress = _WITHOUT_PROGRESS
+        progress = _EMPTY_PROGRESS_MAP
         if raft.role is Role.LEADER:
             progress = {peer: _progress_status(seen) for peer, seen in raft.progress.items()}
         return Status(

@@ -27,13 +27,13 @@ UNAPPLIED_MAX: Final = 8
 through the general Raft path instead of one by one.
 """
 
-_LEADER: Final = Role.LEADER
-_FOLLOWER: Final = Role.FOLLOWER
-_REPLICATE: Final = ProgressState.REPLICATE
-_NORMAL: Final = EntryType.NORMAL
-_APP: Final = MessageType.APP
-_APP_RESP: Final = MessageType.APP_RESP
-_NO_ENTRY: Final = Entry(0, 0)
+_LEADER_ROLE: Final = Role.LEADER
+_FOLLOWER_ROLE: Final = Role.FOLLOWER
+_REPLICATE_STATE: Final = ProgressState.REPLICATE
+_NORMAL_ENTRY_TYPE: Final = EntryType.NORMAL
+_APPEND_MESSAGE_TYPE: Final = MessageType.APP
+_APPEND_RESPONSE_TYPE: Final = MessageType.APP_RESP
+_PLACEHOLDER_ENTRY: Final = Entry(0, 0)
 
 
 class SteadyCore:
@@ -48,7 +48,7 @@ class SteadyCore:
         # The two newest entries are cached, because reading them from storage would cost more than
         # the rest of this path. An entry of the current term is never replaced, so they stay valid
         # for the term.
-        self._newest = self._before = _NO_ENTRY
+        self._newest = self._before = _PLACEHOLDER_ENTRY
         # This is the last term in which this node has committed an entry as leader.
         self._committed_in = 0
         # This is the id of the node that was leader when the newest entry was appended.
@@ -72,7 +72,7 @@ class SteadyCore:
         raft, unstable = self._raft, self._unstable
         term, index, commit = raft.term, unstable.offset, self.log.committed
         if (
-            raft.role is not _LEADER
+            raft.role is not _LEADER_ROLE
             or raft.lead_transferee
             or raft.messages
             or raft.messages_after_append
@@ -84,7 +84,7 @@ class SteadyCore:
         ):
             return None
         size = raft.uncommitted_size = len(data)
-        entry = Entry(term, index, _NORMAL, data, checksum)
+        entry = Entry(term, index, _NORMAL_ENTRY_TYPE, data, checksum)
         unstable.entries, unstable.in_progress = [entry], index + 1
         self._before, self._newest, self._leader_id = self._newest, entry, raft.id
         appends: list[Message] = []
@@ -92,11 +92,15 @@ class SteadyCore:
             if peer == raft.id or progress.is_paused_by_flow:
                 continue
             if (
-                progress.state is _REPLICATE
+                progress.state is _REPLICATE_STATE
                 and progress.next == index
                 and not progress.inflights.is_full
             ):
-                appends += (Message(_APP, peer, raft.id, term, term, commit, [entry], commit),)
+                appends += (
+                    Message(
+                        _APPEND_MESSAGE_TYPE, peer, raft.id, term, term, commit, [entry], commit
+                    ),
+                )
                 progress.note_sent_entries(1, size)
                 progress.sent_commit = commit
             else:
@@ -114,7 +118,7 @@ class SteadyCore:
         term, last, newest = raft.term, message.index, self._newest
         is_newest = newest.term == term and newest.index == last
         if (
-            raft.role is not _FOLLOWER
+            raft.role is not _FOLLOWER_ROLE
             or message.term != term
             or message.from_ != raft.leader_id
             or message.log_term != term
@@ -137,7 +141,7 @@ class SteadyCore:
                 entry is not message.entries[-1]
                 or entry.index != last
                 or entry.term != term
-                or entry.type is not _NORMAL
+                or entry.type is not _NORMAL_ENTRY_TYPE
             ):
                 return False
             unstable.entries, unstable.in_progress = [entry], last + 1
@@ -149,7 +153,7 @@ class SteadyCore:
 
     def is_writing(self) -> bool:
         """Return whether this node is a follower with entries that are not yet durable."""
-        return bool(self._unstable.entries) and self._raft.role is _FOLLOWER
+        return bool(self._unstable.entries) and self._raft.role is _FOLLOWER_ROLE
 
     def is_from_leader(self, message: Message) -> bool:
         """Return whether the message comes from the current leader in the current term."""
@@ -162,7 +166,9 @@ class SteadyCore:
         raft, unstable = self._raft, self._unstable
         if unstable.entries:
             return None
-        return Message(_APP_RESP, raft.leader_id, raft.id, raft.term, 0, unstable.offset - 1)
+        return Message(
+            _APPEND_RESPONSE_TYPE, raft.leader_id, raft.id, raft.term, 0, unstable.offset - 1
+        )
 
     def hard_state(self) -> HardState:
         """Return the Raft term, vote and commit index that must be written to disk together with
@@ -180,8 +186,8 @@ class SteadyCore:
         """
         raft, unstable, index = self._raft, self._unstable, self._newest.index
         unstable.entries, unstable.offset = [], index + 1
-        if raft.role is _FOLLOWER:
-            return Message(_APP_RESP, raft.leader_id, raft.id, raft.term, 0, index)
+        if raft.role is _FOLLOWER_ROLE:
+            return Message(_APPEND_RESPONSE_TYPE, raft.leader_id, raft.id, raft.term, 0, index)
         everybody, voters = raft.progress, raft.configuration.voters.incoming.voters
         own = everybody[raft.id]
         own.match, own.next, own.recent_active = index, index + 1, True
@@ -219,7 +225,7 @@ class SteadyCore:
         raft, entry = self._raft, self._newest
         term, index = entry.term, entry.index
         return [
-            Message(_APP_RESP, raft.leader_id, raft.id, term, 0, index),
+            Message(_APPEND_RESPONSE_TYPE, raft.leader_id, raft.id, term, 0, index),
             Message(MessageType.STORAGE_APPEND_RESP, raft.id, APPEND_THREAD, term, term, index),
         ]
 
@@ -234,7 +240,7 @@ class SteadyCore:
         raft, log, unstable = self._raft, self.log, self._unstable
         index, everybody, voters = message.index, raft.progress, raft.configuration.voters
         if (
-            raft.role is not _LEADER
+            raft.role is not _LEADER_ROLE
             or message.term != raft.term
             or message.reject
             or message.from_ not in everybody
@@ -251,7 +257,7 @@ class SteadyCore:
             self._committed_in = raft.term
         progress = everybody[message.from_]
         if (
-            progress.state is not _REPLICATE
+            progress.state is not _REPLICATE_STATE
             or progress.is_paused_by_flow
             or progress.next != unstable.offset + len(unstable.entries)
             or index >= progress.next
@@ -289,11 +295,13 @@ class SteadyCore:
             progress = raft.progress[peer]
             if peer == raft.id or progress.is_paused_by_flow or progress.sent_commit >= commit:
                 continue
-            if progress.state is not _REPLICATE or progress.next != last + 1:
+            if progress.state is not _REPLICATE_STATE or progress.next != last + 1:
                 if not only or progress.can_bump_commit(commit):
                     raft.send_append(peer)
             elif peer not in unhurried:
-                notices += (Message(_APP, peer, raft.id, term, term, last, [], commit),)
+                notices += (
+                    Message(_APPEND_MESSAGE_TYPE, peer, raft.id, term, term, last, [], commit),
+                )
                 progress.sent_commit = commit
         self.has_messages = bool(raft.messages)
         return notices
@@ -306,7 +314,7 @@ class SteadyCore:
         """
         raft, log = self._raft, self.log
         if (
-            raft.role is not _FOLLOWER
+            raft.role is not _FOLLOWER_ROLE
             or message.term != raft.term
             or message.from_ != raft.leader_id
             or message.commit >= self._unstable.offset
@@ -328,14 +336,14 @@ class SteadyCore:
         raft, unstable = self._raft, self._unstable
         progress, term, last = raft.progress.get(message.from_), raft.term, unstable.offset - 1
         if (
-            raft.role is not _LEADER
+            raft.role is not _LEADER_ROLE
             or message.term != term
             or message.context
             or message.reject
             or raft.messages
             or unstable.entries
             or progress is None
-            or progress.state is not _REPLICATE
+            or progress.state is not _REPLICATE_STATE
             or progress.next != last + 1
             or progress.inflights.is_full
         ):
@@ -344,7 +352,7 @@ class SteadyCore:
         if progress.match == last:
             return True
         commit = progress.sent_commit = self.log.committed
-        return Message(_APP, message.from_, raft.id, term, term, last, [], commit)
+        return Message(_APPEND_MESSAGE_TYPE, message.from_, raft.id, term, term, last, [], commit)
 
     # These methods hand out committed entries to be applied.
 
@@ -372,7 +380,7 @@ class SteadyCore:
             entry = log.slice(index, index + 1, 0)[0]
         except UnreadableError:
             return True
-        return entry if entry.type is _NORMAL and entry.term == term else True
+        return entry if entry.type is _NORMAL_ENTRY_TYPE and entry.term == term else True
 
     def applied(self, index: int, size: int) -> None:
         """Record that the entry from `next_to_apply`, with `size` bytes of data, was applied."""

@@ -227,7 +227,7 @@ class ConfChangeType(IntEnum):
     ADD_LEARNER_NODE = 3
 
     def __str__(self) -> str:
-        return "ConfChange" + _camel(self.name)
+        return "ConfChange" + _to_camel_case(self.name)
 
 
 class ConfChangeTransition(IntEnum):
@@ -240,10 +240,10 @@ class ConfChangeTransition(IntEnum):
     JOINT_EXPLICIT = 2
 
     def __str__(self) -> str:
-        return "ConfChangeTransition" + _camel(self.name)
+        return "ConfChangeTransition" + _to_camel_case(self.name)
 
 
-def _camel(name: str) -> str:
+def _to_camel_case(name: str) -> str:
     return "".join(word.capitalize() for word in name.split("_"))
 
 
@@ -311,12 +311,14 @@ class ConfChangeV2:
         transition = ConfChangeTransition.AUTO
         changes: list[ConfChangeSingle] = []
         context = b""
-        for number, value in _fields(data, "ConfChangeV2"):
+        for number, value in _iterate_protobuf_fields(data, "ConfChangeV2"):
             match number, value:
                 case 1, int():
-                    transition = _enum(ConfChangeTransition, value, "ConfChangeV2.transition")
+                    transition = _parse_enum_value(
+                        ConfChangeTransition, value, "ConfChangeV2.transition"
+                    )
                 case 2, bytes():
-                    changes.append(_decode_single(value))
+                    changes.append(_decode_single_conf_change(value))
                 case 3, bytes():
                     context = value
                 case _:
@@ -359,12 +361,12 @@ class ConfChange:
         DecodeError.
         """
         kind, node_id, context, change_id = ConfChangeType.ADD_NODE, 0, b"", 0
-        for number, value in _fields(data, "ConfChange"):
+        for number, value in _iterate_protobuf_fields(data, "ConfChange"):
             match number, value:
                 case 1, int():
                     change_id = value
                 case 2, int():
-                    kind = _enum(ConfChangeType, value, "ConfChange.type")
+                    kind = _parse_enum_value(ConfChangeType, value, "ConfChange.type")
                 case 3, int():
                     node_id = value
                 case 4, bytes():
@@ -442,7 +444,7 @@ def _put_bytes_field(out: bytearray, number: int, value: bytes | bytearray) -> N
     out += value
 
 
-def _take_varint(data: bytes, at: int, what: str) -> tuple[int, int]:
+def _read_varint(data: bytes, at: int, what: str) -> tuple[int, int]:
     value = shift = 0
     while at < len(data) and shift < 64:
         byte = data[at]
@@ -454,23 +456,23 @@ def _take_varint(data: bytes, at: int, what: str) -> tuple[int, int]:
     raise DecodeError(f"{what}: number cut short or too long at byte {at}")
 
 
-_FIXED_SIZES = {1: 8, 5: 4}
+_FIXED_WIRE_TYPE_SIZES = {1: 8, 5: 4}
 
 
-def _fields(data: bytes, what: str) -> Iterable[tuple[int, int | bytes]]:
+def _iterate_protobuf_fields(data: bytes, what: str) -> Iterable[tuple[int, int | bytes]]:
     """Yield the (field number, value) pairs of a protobuf message, in their order."""
     at = 0
     while at < len(data):
-        key, at = _take_varint(data, at, what)
+        key, at = _read_varint(data, at, what)
         number, wire_type = key >> 3, key & 7
         if wire_type == 0:
-            value, at = _take_varint(data, at, what)
+            value, at = _read_varint(data, at, what)
             yield number, value
             continue
         if wire_type == 2:
-            length, at = _take_varint(data, at, what)
-        elif wire_type in _FIXED_SIZES:
-            length = _FIXED_SIZES[wire_type]
+            length, at = _read_varint(data, at, what)
+        elif wire_type in _FIXED_WIRE_TYPE_SIZES:
+            length = _FIXED_WIRE_TYPE_SIZES[wire_type]
         else:
             raise DecodeError(f"{what}: unknown wire type {wire_type} at byte {at}")
         if at + length > len(data):
@@ -479,12 +481,12 @@ def _fields(data: bytes, what: str) -> Iterable[tuple[int, int | bytes]]:
         at += length
 
 
-def _decode_single(data: bytes) -> ConfChangeSingle:
+def _decode_single_conf_change(data: bytes) -> ConfChangeSingle:
     kind, node_id = ConfChangeType.ADD_NODE, 0
-    for number, value in _fields(data, "ConfChangeSingle"):
+    for number, value in _iterate_protobuf_fields(data, "ConfChangeSingle"):
         match number, value:
             case 1, int():
-                kind = _enum(ConfChangeType, value, "ConfChangeSingle.type")
+                kind = _parse_enum_value(ConfChangeType, value, "ConfChangeSingle.type")
             case 2, int():
                 node_id = value
             case _:
@@ -492,7 +494,7 @@ def _decode_single(data: bytes) -> ConfChangeSingle:
     return ConfChangeSingle(kind, node_id)
 
 
-def _enum(kind: type[_E], value: int, what: str) -> _E:
+def _parse_enum_value(kind: type[_E], value: int, what: str) -> _E:
     try:
         return kind(value)
     except ValueError:

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import HOST, PASSWORD, USER, Dialect, quoted
 
-_ADDS_PURGED: Final = (8, 0)
+_APPEND_GTID_PURGED_VERSION: Final = (8, 0)
 
 
 def by_hand(
@@ -32,7 +32,7 @@ def by_hand(
     attach = dialect.attach(host, port, USER, PASSWORD)
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
-        found = _by_hand_mariadb(dialect, start, end, stops, attach)
+        found = _manual_mariadb_statements(dialect, start, end, stops, attach)
         # Reset MariaDB's binary log first, because in GTID strict mode the GTIDs from loading a
         # dump would collide with the GTIDs that follow.
         forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
@@ -41,8 +41,8 @@ def by_hand(
     statements = _set_purged_statements(dialect, start) if tells_start and needed else []
     for _, gtid in stops:
         needed = needed.subtract(gtid)
-        for name in each_gtid(gtid):
-            statements += dialect.leave_out(name)
+        for name in iter_gtid_strings(gtid):
+            statements += dialect.exclude_shadow_tables(name)
     if not needed:
         return statements
     until = f"SQL_AFTER_GTIDS={quoted(str(needed))}"
@@ -64,35 +64,35 @@ def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
     The server would otherwise request these transactions. Before 8.0, `gtid_purged` cannot be
     extended, so the server's GTID state is reset first.
     """
-    if dialect.version < _ADDS_PURGED:
+    if dialect.version < _APPEND_GTID_PURGED_VERSION:
         return [dialect.forget, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
     lacked = f"GTID_SUBTRACT({quoted(str(start))}, @@GLOBAL.gtid_executed)"
     return [f"SET GLOBAL gtid_purged=CONCAT('+', {lacked})"]
 
 
-def _by_hand_mariadb(
+def _manual_mariadb_statements(
     dialect: Dialect,
     start: GtidSet,
     end: GtidSet,
     stops: Sequence[tuple[GtidSet, GtidSet]],
     attach: str,
 ) -> list[str]:
-    if _position(start) == _position(end):
+    if _quoted_gtid_position(start) == _quoted_gtid_position(end):
         return []
-    statements = [f"SET GLOBAL gtid_slave_pos={_position(start)}", attach]
+    statements = [f"SET GLOBAL gtid_slave_pos={_quoted_gtid_position(start)}", attach]
     for before, gtid in stops:
-        statements += _until(dialect, before)
-        statements.append(f"SET GLOBAL gtid_slave_pos={_position(before.union(gtid))}")
-    return [*statements, *_until(dialect, end), dialect.detach]
+        statements += _replicate_until_statements(dialect, before)
+        statements.append(f"SET GLOBAL gtid_slave_pos={_quoted_gtid_position(before.union(gtid))}")
+    return [*statements, *_replicate_until_statements(dialect, end), dialect.detach]
 
 
-def _position(gtids: GtidSet) -> str:
+def _quoted_gtid_position(gtids: GtidSet) -> str:
     return quoted(str(Position.of(gtids)))
 
 
-def _until(dialect: Dialect, end: GtidSet) -> list[str]:
+def _replicate_until_statements(dialect: Dialect, end: GtidSet) -> list[str]:
     return [
-        f"{dialect.start} UNTIL master_gtid_pos={_position(end)}",
-        f"SELECT MASTER_GTID_WAIT({_position(end)})",
+        f"{dialect.start} UNTIL master_gtid_pos={_quoted_gtid_position(end)}",
+        f"SELECT MASTER_GTID_WAIT({_quoted_gtid_position(end)})",
         dialect.stop,
     ]

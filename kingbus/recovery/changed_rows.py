@@ -9,18 +9,18 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from kingbus.rows.layout import size_of
-from kingbus.rows.row_counts import Form, Images, TableRows, Values
+from kingbus.rows.layout import column_value_size
+from kingbus.rows.row_counts import Images, RawValuesByColumn, RowImageLayout, TableRows
 from kingbus.statements.alterations import Alteration, ColumnChange
 
-_ORDERS_MAX: Final = 20_000
+_COLUMN_ORDERS_MAX: Final = 20_000
 _WIDENABLE_TYPE_GROUPS: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
 """Groups of fixed-size types that can be widened within the group: integers, floats, dates and
 times.
 """
-_ADDED: Final = -1
+_ADDED_COLUMN_INDEX: Final = -1
 
-_Order = tuple[int, ...]
+_ColumnOrder = tuple[int, ...]
 """A column order, given as the former index of each column."""
 _ComparedColumns = tuple[tuple[int, int | None], ...]
 """The columns by which two row images are compared, each as its index and the number of bytes to
@@ -48,11 +48,11 @@ class Event(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Generation:
+class _RowsOfOneDefinition:
     """The rows that were logged under one definition of the table."""
 
     table: TableRows
-    form: Form
+    form: RowImageLayout
     hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
     """The row events, each with the indexes of its tracked rows. The value is None if keeping the
@@ -62,7 +62,7 @@ class _Generation:
     """The column changes since these rows were logged; None if the table was not altered."""
     is_converted: bool = False
     """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
-    views: dict[Form, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
+    views: dict[RowImageLayout, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
     """For each column layout that the table had after later ALTER TABLE statements, the hashes of
     the tracked rows over the columns that this layout still has.
     """
@@ -73,7 +73,7 @@ class ChangedRows:
 
     def __init__(self, room: MemoryBudget) -> None:
         self._room = room
-        self._generations: list[_Generation] = []
+        self._generations: list[_RowsOfOneDefinition] = []
 
     def __bool__(self) -> bool:
         return bool(self._generations)
@@ -99,7 +99,7 @@ class ChangedRows:
             return False
         alike = (it for it in self._generations if it.changes is None and it.form == images.form)
         if (last := next(alike, None)) is None:
-            self._generations.append(last := _Generation(event.table, images.form))
+            self._generations.append(last := _RowsOfOneDefinition(event.table, images.form))
         last.hashes.update(images.afterwards[at] for at in places)
         self._room.bytes -= len(event.data)
         if last.events is None or self._room.bytes < 0:
@@ -123,12 +123,14 @@ class ChangedRows:
                 return None
             rows = event.table.values(event.data)
             for image, row in zip(event.images.found_by, rows, strict=True):
-                if any(_hash(row, parts) in hashes for parts, hashes in view.items()):
+                if any(
+                    _hash_compared_columns(row, parts) in hashes for parts, hashes in view.items()
+                ):
                     found.add(image)
         return found
 
     def _hash_shared_columns(
-        self, old: _Generation, event: Event
+        self, old: _RowsOfOneDefinition, event: Event
     ) -> dict[_ComparedColumns, set[int]]:
         """Hash the old rows by the columns that they share with this event.
 
@@ -136,46 +138,52 @@ class ChangedRows:
         """
         if old.changes is None or old.events is None:
             return {}
-        orders = _orders(len(old.table.types), old.changes)
+        orders = _possible_column_orders(len(old.table.types), old.changes)
         orders = {each for each in orders if len(each) == len(event.table.types)} or orders
-        pairs = {pair for order in orders if (pair := _comparable_parts(order, old, event))}
+        pairs = {pair for order in orders if (pair := _find_comparable_columns(order, old, event))}
         if not self._room.take(len(pairs) * len(old.hashes)):
             return {}
         view: dict[_ComparedColumns, set[int]] = {}
         for data, places in old.events:
             rows = old.table.values(data, afterwards=True)
             for then, now in pairs:
-                view.setdefault(now, set()).update(_hash(rows[at], then) for at in places)
+                view.setdefault(now, set()).update(
+                    _hash_compared_columns(rows[at], then) for at in places
+                )
         return view
 
 
-def _hash(row: Values, parts: _ComparedColumns) -> int:
+def _hash_compared_columns(row: RawValuesByColumn, parts: _ComparedColumns) -> int:
     """Hash these parts of a row without padding, since CHAR and BINARY are logged without it."""
     return hash(tuple((value := row[at]) and value[:size].rstrip(b" \0") for at, size in parts))
 
 
-def _orders(width: int, changes: Sequence[ColumnChange]) -> set[_Order]:
+def _possible_column_orders(width: int, changes: Sequence[ColumnChange]) -> set[_ColumnOrder]:
     """Return all column orders that these changes can produce, or an empty set if there are too
     many.
     """
     orders = {tuple(range(width))}
     for change in changes:
         following = set(orders) if change.is_conditional else set()
-        for order in (after for before in orders for after in _orders_after(before, change)):
+        for order in (
+            after for before in orders for after in _column_orders_after_change(before, change)
+        ):
             following.add(order)
-            if len(following) > _ORDERS_MAX:
+            if len(following) > _COLUMN_ORDERS_MAX:
                 return set()
         orders = following
     return orders
 
 
-def _orders_after(order: _Order, change: ColumnChange) -> Iterator[_Order]:
+def _column_orders_after_change(
+    order: _ColumnOrder, change: ColumnChange
+) -> Iterator[_ColumnOrder]:
     after = change.spec.after if change.spec else None
     if change.old and change.new and after is None:
         yield order
         return
     taken = ((column, order[:at] + order[at + 1 :]) for at, column in enumerate(order))
-    for column, rest in taken if change.old else [(_ADDED, order)]:
+    for column, rest in taken if change.old else [(_ADDED_COLUMN_INDEX, order)]:
         if not change.new:
             yield rest
         elif after is None:
@@ -185,8 +193,8 @@ def _orders_after(order: _Order, change: ColumnChange) -> Iterator[_Order]:
                 yield (*rest[:at], column, *rest[at:])
 
 
-def _comparable_parts(
-    order: _Order, old: _Generation, event: Event
+def _find_comparable_columns(
+    order: _ColumnOrder, old: _RowsOfOneDefinition, event: Event
 ) -> tuple[_ComparedColumns, _ComparedColumns] | None:
     """Return the comparable parts of a former and a later row image, or None if the types do not
     fit.
@@ -195,10 +203,10 @@ def _comparable_parts(
     modified = sum(bool(change.old and change.spec) for change in old.changes or ())
     parts = list[tuple[int, int, int | None]]()
     for place, (former, now) in enumerate(zip(order, event.table.types, strict=False)):
-        if former == _ADDED:
+        if former == _ADDED_COLUMN_INDEX:
             continue
         then = old.table.types[former]
-        types, sizes = {then[0], now[0]}, (size_of(*then)[0], size_of(*now)[0])
+        types, sizes = {then[0], now[0]}, (column_value_size(*then)[0], column_value_size(*now)[0])
         is_related = len(types) == 1 or any(types <= family for family in _WIDENABLE_TYPE_GROUPS)
         modified -= then != now and (any(sizes) or not old.is_converted)
         if modified < 0 or (any(sizes) and not (all(sizes) and is_related)):

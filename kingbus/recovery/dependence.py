@@ -22,7 +22,11 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.changed_rows import ChangedRows, Event, MemoryBudget
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.row_counts import TableRows
-from kingbus.search.descriptions import STATEMENT_TEXT_TYPES, TableMapCache, rows_query_of
+from kingbus.search.descriptions import (
+    STATEMENT_TEXT_TYPES,
+    TableMapCache,
+    read_annotated_statement,
+)
 from kingbus.statements.alterations import Alteration, alteration_of
 from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import Effect
@@ -51,7 +55,7 @@ STATEMENT: Final = "statement"
 have changed other tables, by a trigger or a view.
 """
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
-ONE_OF_MANY: Final = "*"
+MANY_GTIDS_PLACEHOLDER: Final = "*"
 """A placeholder that stands for the GTIDs of the skipped transactions when there are many. The
 GTIDs would otherwise be copied into `causes` for each later transaction.
 """
@@ -106,7 +110,7 @@ class _TableDifference:
     """
 
 
-class Tracer:
+class DependencyTracer:
     """Finds the later transactions that depend on the transactions which a recovery skips
     (`--without`), by tracking the tables and rows that would differ from the source.
 
@@ -158,24 +162,24 @@ class Tracer:
             if type_ == EventType.TABLE_MAP:
                 self._maps[table_id(event)] = self._known.of(event)
             elif type_ in ROW_EVENTS and (table := self._maps.get(table_id(event))) is not None:
-                self._rows(table, event, is_whole=is_whole)
+                self._trace_row_event(table, event, is_whole=is_whole)
             elif type_ in QUERIES:
-                self._statement(statement_of(event), is_whole=is_whole)
+                self._trace_statement(statement_of(event), is_whole=is_whole)
             elif type_ in STATEMENT_TEXT_TYPES:
-                self._read = self._read_by(rows_query_of(event))
+                self._read = self._differences_read_by(read_annotated_statement(event))
         except MalformedEventError:
-            self.take_unreadable()
+            self.record_unreadable_event()
 
-    def take_unreadable(self) -> None:
+    def record_unreadable_event(self) -> None:
         """Note an event that cannot be read, and assume that it may have done anything."""
         if self._left_out:
-            self._trace_of(ANY).is_reshaped = True
+            self._get_or_add_difference(ANY).is_reshaped = True
         for name, trace in self._traces.items():
             self._record_dependence(Dependence.DEPENDENT, "", name, trace)
 
     # -- traces -------------------------------------------------------------------------------
 
-    def _traces_of(self, name: Table) -> list[_TableDifference]:
+    def _differences_of_table(self, name: Table) -> list[_TableDifference]:
         found = self._by_name.get(name)
         if found is None:
             found = self._by_name[name] = [
@@ -185,7 +189,7 @@ class Tracer:
             ]
         return found
 
-    def _trace_of(self, name: Table, causes: Iterable[str] = ()) -> _TableDifference:
+    def _get_or_add_difference(self, name: Table, causes: Iterable[str] = ()) -> _TableDifference:
         if name not in self._traces:
             self._traces[name] = _TableDifference(
                 changed=ChangedRows(self._room), removed=ChangedRows(self._room)
@@ -200,23 +204,23 @@ class Tracer:
         self, dependence: Dependence, kind: str, name: Table, trace: _TableDifference
     ) -> None:
         finding = self._finding
-        if self._left_out or not dependence or not self._is_applied(name):
+        if self._left_out or not dependence or not self._is_table_recovered(name):
             return
         if dependence > finding.dependence:
             finding.dependence, finding.kind = dependence, kind
         finding.tables[name] = None
         finding.causes |= trace.causes
 
-    def _is_applied(self, name: Table) -> bool:
+    def _is_table_recovered(self, name: Table) -> bool:
         if self._only is None or name == ANY:
             return True
         if name.name == ALL_TABLES:
-            return self._only.has_any_of(name.schema)
+            return self._only.may_match_in_database(name.schema)
         return self._only.matches(name.schema, name.name)
 
     # -- rows ---------------------------------------------------------------------------------
 
-    def _rows(self, table: TableRows, event: bytes, *, is_whole: bool) -> None:
+    def _trace_row_event(self, table: TableRows, event: bytes, *, is_whole: bool) -> None:
         name, kind = Table(table.schema, table.name), ROW_EVENTS[event[4]]
 
         def images() -> Event | None:
@@ -224,12 +228,12 @@ class Tracer:
 
         if self._left_out:
             self.left_out_changes[kind, name] = None
-            self._leave_out_rows(self._trace_of(name), kind, images())
+            self._record_skipped_rows(self._get_or_add_difference(name), kind, images())
             return
-        traces = self._traces_of(name)
+        traces = self._differences_of_table(name)
         for trace in traces:
             is_asked = trace.removed if kind == INSERT else trace.changed and not trace.is_blurred
-            found = self._judge_rows(trace, kind, images() if is_asked else None)
+            found = self._row_event_dependence(trace, kind, images() if is_asked else None)
             self._record_dependence(found, kind, name, trace)
         for trace in self._read:
             # Mark the transaction as doubtful if its rows were computed from another table that
@@ -237,12 +241,14 @@ class Tracer:
             if not any(trace is own for own in traces):
                 self._record_dependence(Dependence.DOUBTFUL, kind, name, trace)
 
-    def _leave_out_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> None:
+    def _record_skipped_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> None:
         rows = trace.removed if kind == DELETE else trace.changed
         is_kept = event is not None and rows.add(event, range(len(event.images.found_by)))
         trace.is_blurred |= kind != DELETE and not is_kept
 
-    def _judge_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> Dependence:
+    def _row_event_dependence(
+        self, trace: _TableDifference, kind: str, event: Event | None
+    ) -> Dependence:
         otherwise = Dependence.DOUBTFUL if trace.is_emptied else Dependence.NONE
         if trace.is_reshaped:
             return Dependence.DEPENDENT
@@ -271,28 +277,30 @@ class Tracer:
 
     # -- statements ---------------------------------------------------------------------------
 
-    def _statement(self, found: Statement, *, is_whole: bool) -> None:
+    def _trace_statement(self, found: Statement, *, is_whole: bool) -> None:
         self._read = []
         if found.effect in {Effect.NONE, Effect.ADMINISTERS}:
             return
         if found.is_unreadable:
-            self.take_unreadable()
+            self.record_unreadable_event()
         if self._left_out:
             self._note_indirect_writes(found, is_whole=is_whole)
             for name in found.tables:
-                self._leave_out_statement(name, found)
+                self._record_skipped_statement(name, found)
             return
         if found.effect is Effect.CALLS:
             self._call()
             return
         if found.kind == DDL and is_whole and self._follow_migration(found):
             return
-        written = [trace for name in found.tables for trace in self._traces_of(name)]
-        read = self._read_by(found.text, found.sql_mode)
+        written = [trace for name in found.tables for trace in self._differences_of_table(name)]
+        read = self._differences_read_by(found.text, found.sql_mode)
         read = [trace for trace in read if not any(trace is own for own in written)]
         for name in found.tables:
-            for trace in self._traces_of(name):
-                self._record_dependence(_judge_statement(trace, found), found.kind, name, trace)
+            for trace in self._differences_of_table(name):
+                self._record_dependence(
+                    _statement_dependence(trace, found), found.kind, name, trace
+                )
                 trace.is_blurred |= bool(trace.changed)
             for trace in read:
                 needs = trace.is_reshaped or found.kind == DDL
@@ -304,7 +312,7 @@ class Tracer:
         for trace in (*read, *(written if found.kind == DDL else ())):
             for name in found.tables:
                 if self._traces.get(name) is not trace:
-                    other = self._trace_of(name, trace.causes)
+                    other = self._get_or_add_difference(name, trace.causes)
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
 
@@ -312,7 +320,7 @@ class Tracer:
         """Follow a DDL statement if it keeps the rows of all differing tables, and return whether
         it does.
         """
-        names = [name for name in self._traces if found.may_name(name)]
+        names = [name for name in self._traces if found.may_change_table(name)]
         is_migration = found.verb in {"ALTER", "RENAME"} or found.object in {"INDEX", "TRIGGER"}
         if not (names and is_migration) or ANY in self._traces:
             return False
@@ -335,10 +343,10 @@ class Tracer:
         if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
             return False
         if not found.is_unfinished:
-            self._move(moves, alteration)
+            self._rename_traced_tables(moves, alteration)
         return True
 
-    def _move(self, moves: dict[Table, Table], alteration: Alteration) -> None:
+    def _rename_traced_tables(self, moves: dict[Table, Table], alteration: Alteration) -> None:
         """Move the tracked differences to their tables' new names and columns, after a RENAME or
         ALTER TABLE that keeps all rows.
         """
@@ -346,7 +354,7 @@ class Tracer:
             self.left_out_changes[kind, moves.get(name, name)] = None
         traces = {new: self._traces[name] for name, new in moves.items()}
         for name in moves.keys() - traces.keys():
-            self._trace_of(name, self._traces.pop(name).causes).is_vacated = True
+            self._get_or_add_difference(name, self._traces.pop(name).causes).is_vacated = True
         for trace in traces.values():
             trace.changed.alter(alteration)
             trace.removed.alter(alteration)
@@ -366,13 +374,13 @@ class Tracer:
         table.
         """
         for name, trace in self._traces.items():
-            self._record_dependence(_judge_write(trace, UPDATE), UPDATE, name, trace)
+            self._record_dependence(_logged_write_dependence(trace, UPDATE), UPDATE, name, trace)
             trace.is_blurred |= bool(trace.changed)
 
-    def _leave_out_statement(self, name: Table, statement: Statement) -> None:
+    def _record_skipped_statement(self, name: Table, statement: Statement) -> None:
         kind = statement.kind
         self.left_out_changes[kind, name] = None
-        trace = self._trace_of(name)
+        trace = self._get_or_add_difference(name)
         if statement.effect is Effect.EMPTIES:
             trace.is_emptied = True
         elif kind == DDL:
@@ -380,7 +388,7 @@ class Tracer:
         elif kind != DELETE:
             trace.is_blurred = True
 
-    def _read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
+    def _differences_read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
         """Return the tracked differences of the tables that an SQL statement seems to read, in any
         schema.
         """
@@ -389,7 +397,7 @@ class Tracer:
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
 
 
-class ChainTracer(Tracer):
+class ChainTracer(DependencyTracer):
     """A tracer that also leaves out each dependent transaction, and so finds indirect dependents.
 
     It can miss dependents if it receives only part of a transaction, or if a transaction is too
@@ -413,19 +421,19 @@ class ChainTracer(Tracer):
         if self._held_bytes <= _BUFFERED_BYTES_MAX:
             self._held.append((event, is_whole))
         if self._finding.dependence is Dependence.DEPENDENT:
-            super().begin(left_out=ONE_OF_MANY)
+            super().begin(left_out=MANY_GTIDS_PLACEHOLDER)
             for held, was_whole in self._held:
                 super().take(held, is_whole=was_whole)
 
 
-def _judge_statement(trace: _TableDifference, found: Statement) -> Dependence:
+def _statement_dependence(trace: _TableDifference, found: Statement) -> Dependence:
     if trace.is_vacated and not found.renames:
         may_be_copy = (found.verb, found.object) == ("CREATE", "TABLE")
         return Dependence.DOUBTFUL if may_be_copy else Dependence.NONE
-    return _judge_write(trace, found.kind)
+    return _logged_write_dependence(trace, found.kind)
 
 
-def _judge_write(trace: _TableDifference, kind: str) -> Dependence:
+def _logged_write_dependence(trace: _TableDifference, kind: str) -> Dependence:
     """Decide how a change that is logged as a statement depends on the left-out transactions.
 
     The server runs the statement again, so the statement does not bring any of the source's rows

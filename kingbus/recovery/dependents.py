@@ -21,25 +21,31 @@ from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.dependence import ONE_OF_MANY, ChainTracer, Dependence, Dependency, Tracer
-from kingbus.recovery.left_out import is_many
-from kingbus.recovery.plan import LEFT_OUT_MAX
+from kingbus.recovery.dependence import (
+    MANY_GTIDS_PLACEHOLDER,
+    ChainTracer,
+    Dependence,
+    Dependency,
+    DependencyTracer,
+)
+from kingbus.recovery.left_out import has_too_many_to_list
+from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, Row
-from kingbus.relay.walk import FilteredWalk, NeedsPredicate
+from kingbus.relay.served_rows import ReadableBinlog, Row
+from kingbus.relay.walk import FilteredWalk, RowFilterPredicate
 from kingbus.search.commit_times import commit_times
-from kingbus.search.criteria import Criteria
+from kingbus.search.criteria import SearchCriteria
 from kingbus.search.prefilter import Prefilter, may_match
-from kingbus.search.scanner import YIELD_EVERY, events_in
+from kingbus.search.scanner import TRANSACTIONS_PER_YIELD, iter_event_data
 from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
-TABLES_MAX: Final = 20
+SEARCHED_TABLES_MAX: Final = 20
 """The number of tables above which reading every transaction is cheaper than searching for each
 table.
 """
-_CHAIN_SECONDS_MAX: Final = 60.0
+_INDIRECT_SEARCH_SECONDS_MAX: Final = 60.0
 
 _Gtid = tuple[bytes, str, int]
 
@@ -69,7 +75,7 @@ class Dependents:
 
 
 async def find_dependents(
-    log: Readable,
+    log: ReadableBinlog,
     left_out: GtidSet,
     end: LogEnd,
     *,
@@ -80,14 +86,14 @@ async def find_dependents(
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
-    reader = _TracerFeeder(left_out, end.executed, listed_max, Tracer(only))
-    await read_from(log, left_out, end, reader.needs, reader.take)
+    reader = _TracerFeeder(left_out, end.executed, listed_max, DependencyTracer(only))
+    await read_log_from_gtids(log, left_out, end, reader.needs, reader.take)
     reader.finish()
     return reader.found
 
 
-async def find_chain(
-    log: Readable,
+async def find_transitive_dependents(
+    log: ReadableBinlog,
     left_out: GtidSet,
     end: LogEnd,
     only: TablePatterns | None = None,
@@ -101,16 +107,16 @@ async def find_chain(
     chain = GtidSet()
 
     def needs(gtids: GtidSet, contents: Contents | None) -> bool:
-        return not is_many(reader.found.dependent) and reader.needs(gtids, contents)
+        return not has_too_many_to_list(reader.found.dependent) and reader.needs(gtids, contents)
 
-    with trio.move_on_after(_CHAIN_SECONDS_MAX):
+    with trio.move_on_after(_INDIRECT_SEARCH_SECONDS_MAX):
         # Repeat the search until it finds no further dependent transactions, which usually takes
         # two passes.
-        while not is_many(chain):
+        while not has_too_many_to_list(chain):
             reader = _TracerFeeder(
-                left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only)
+                left_out.union(chain), end.executed, SKIPPED_INDIVIDUALLY_MAX, ChainTracer(only)
             )
-            await read_from(log, left_out, end, needs, reader.take)
+            await read_log_from_gtids(log, left_out, end, needs, reader.take)
             reader.finish()
             if not reader.found.dependent:
                 return chain
@@ -123,11 +129,11 @@ async def find_chain(
     return GtidSet()
 
 
-async def read_from(
-    log: Readable,
+async def read_log_from_gtids(
+    log: ReadableBinlog,
     gtids: GtidSet,
     end: LogEnd | None,
-    needs: NeedsPredicate,
+    needs: RowFilterPredicate,
     take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
 ) -> None:
     """Read the log from the first of `gtids` to `end`, and pass the parts that match `needs` to
@@ -144,7 +150,7 @@ async def read_from(
         has_begun = has_begun or own.overlaps(gtids)
         return has_begun and needs(own, contents)
 
-    first = state.file_before(state.executed.subtract(gtids))
+    first = state.find_start_file_for_gtids(state.executed.subtract(gtids))
     files = [each for each in state.files if first is None or first.ordinal <= each.ordinal]
     steps = FilteredWalk(
         log, files, needs_from_first, end=(end.ordinal, end.position) if end else None
@@ -161,11 +167,11 @@ class _TracerFeeder:
     """
 
     def __init__(
-        self, left_out: GtidSet, applied: GtidSet, listed_max: int, tracer: Tracer
+        self, left_out: GtidSet, applied: GtidSet, listed_max: int, tracer: DependencyTracer
     ) -> None:
         self.found = Dependents()
         self.left_out = left_out
-        self._are_many = is_many(left_out)
+        self._are_many = has_too_many_to_list(left_out)
         self._applied = applied
         self._room = dict.fromkeys((Dependence.DOUBTFUL, Dependence.DEPENDENT), listed_max)
         self._tracer = tracer
@@ -182,15 +188,15 @@ class _TracerFeeder:
             return True
         return any(may_match(each, contents) for each in wanted)
 
-    def _search_criteria(self) -> list[Criteria] | None:
+    def _search_criteria(self) -> list[SearchCriteria] | None:
         """Return search criteria for the transactions that may concern the tracer, or None if all
         may.
         """
         tables = self._tracer.tables
-        if len(tables) > TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
+        if len(tables) > SEARCHED_TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
             return None
-        named = (Criteria(text=each.name) for each in tables if each.name != ALL_TABLES)
-        return [*(Criteria(tables=(each,)) for each in tables), *named]
+        named = (SearchCriteria(text=each.name) for each in tables if each.name != ALL_TABLES)
+        return [*(SearchCriteria(tables=(each,)) for each in tables), *named]
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
@@ -218,7 +224,7 @@ class _TracerFeeder:
         while known != len(self._tracer.tables):
             known = len(self._tracer.tables)
             for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
-                if turn % YIELD_EVERY == 0:
+                if turn % TRANSACTIONS_PER_YIELD == 0:
                     # Release the GIL regularly, because the event loop's thread would otherwise
                     # wait 5 ms for it.
                     time.sleep(0)
@@ -236,7 +242,7 @@ class _TracerFeeder:
         wanted = self._search_criteria()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))
-        found = set(self._left_out_in(batch, count))
+        found = set(self._skipped_parts_of_batch(batch, count))
         if self._open is not None and self._last is not None and self._open[0] == self._last[0]:
             found.add(0)
         for criteria in wanted:
@@ -245,9 +251,9 @@ class _TracerFeeder:
             found.update(np.searchsorted(starts, packets, side="right").tolist())
         return sorted(each for each in found if each > after)
 
-    def _left_out_in(self, batch: ServedBatch, count: int) -> Iterator[int]:
+    def _skipped_parts_of_batch(self, batch: ServedBatch, count: int) -> Iterator[int]:
         part = 1
-        for uuid, tag, first, last in batch.runs_before(count):
+        for uuid, tag, first, last in batch.list_name_ranges_before(count):
             if uuid and self.left_out.overlaps_run(uuid, tag, first, last):
                 for number in range(first, last + 1):
                     if self.left_out.contains_gtid(uuid, tag, number):
@@ -263,7 +269,7 @@ class _TracerFeeder:
             return False
         name = ""
         if self.left_out.contains_gtid(*gtid):
-            name = ONE_OF_MANY if self._are_many else format_gtid(*gtid)
+            name = MANY_GTIDS_PLACEHOLDER if self._are_many else format_gtid(*gtid)
         self._open = gtid, committed, self._tracer.begin(left_out=name)
         return True
 
@@ -281,19 +287,21 @@ class _TracerFeeder:
             )
 
     def _read(self, batch: ServedBatch, first: int, stop: int) -> None:
-        for data, begins, is_whole in events_in(batch, first, stop, crc_bytes=self._crc_bytes):
+        for data, begins, is_whole in iter_event_data(
+            batch, first, stop, crc_bytes=self._crc_bytes
+        ):
             if begins:
                 is_payload = data[4] == EventType.TRANSACTION_PAYLOAD
                 self._payload = PayloadReader() if is_payload else None
             if self._payload is not None:
-                self._unpack(self._payload, data)
+                self._trace_compressed_payload(self._payload, data)
             elif begins:
                 self._tracer.take(data, is_whole=is_whole)
 
-    def _unpack(self, payload: PayloadReader, part: bytes) -> None:
+    def _trace_compressed_payload(self, payload: PayloadReader, part: bytes) -> None:
         try:
             for event in payload.take(part):
                 self._tracer.take(event, is_whole=is_whole_inside(event))
         except MalformedEventError:
             self._payload = None
-            self._tracer.take_unreadable()
+            self._tracer.record_unreadable_event()

@@ -16,36 +16,41 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
-from kingbus.filtering.statements import Action, Ruling, StatementFilter
-from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, is_working_copy, pattern_for
+from kingbus.filtering.statements import Action, FilterDecision, StatementFilter
+from kingbus.inputs.table_patterns import (
+    TABLE_PATTERNS_MAX,
+    TablePatterns,
+    exact_table_pattern,
+    is_schema_change_copy,
+)
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.dependents import read_from
-from kingbus.recovery.plan import LEFT_OUT_MAX, lacking
-from kingbus.relay.contents import may_have_statement, statements_with
+from kingbus.recovery.dependents import read_log_from_gtids
+from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, find_missing_gtids
+from kingbus.relay.contents import find_statements_with_words, may_have_statement
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, Row
-from kingbus.search.criteria import Criteria
+from kingbus.relay.served_rows import ReadableBinlog, Row
+from kingbus.search.criteria import SearchCriteria
 from kingbus.search.prefilter import Prefilter
-from kingbus.search.renames import NAMING, RENAMING
-from kingbus.search.scanner import events_in
+from kingbus.search.renames import RENAME_KEYWORDS, TABLE_NAMING_KEYWORDS
+from kingbus.search.scanner import iter_event_data
 from kingbus.statements.history import TableHistory
-from kingbus.statements.parser import PROGRAMS
+from kingbus.statements.parser import STORED_PROGRAM_KINDS
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, statement_of
 
-REFUSED_MAX: Final = LEFT_OUT_MAX + 1
+UNFILTERABLE_TRANSACTIONS_MAX: Final = SKIPPED_INDIVIDUALLY_MAX + 1
 """The scan stops after this many transactions that the table filter cannot handle, because a
 recovery cannot skip so many individually.
 """
-DEFINITIONS_MAX: Final = 1000
-_NAMES_MAX: Final = 100_000
-_HISTORY_MAX: Final = 20_000
-_NAMED: Final = frozenset({"TABLE", "SEQUENCE", "DATABASE"})
+REPORTED_DEFINITIONS_MAX: Final = 1000
+_TRACKED_NAMES_MAX: Final = 100_000
+_TRACKED_DDL_STATEMENTS_MAX: Final = 20_000
+_TRACKED_OBJECT_KINDS: Final = frozenset({"TABLE", "SEQUENCE", "DATABASE"})
 
 
 @dataclass(slots=True, kw_only=True)
-class Survey:
+class TableFilterSurvey:
     """What a table filter would do in a recovery.
 
     Transactions are named by their GTIDs, in the order of the log.
@@ -55,7 +60,7 @@ class Survey:
     """The patterns of `--only` that match no table in any scanned CREATE, ALTER or RENAME
     statement.
     """
-    refused: dict[str, Ruling] = field(default_factory=dict)
+    refused: dict[str, FilterDecision] = field(default_factory=dict)
     definitions: dict[str, str] = field(default_factory=dict)
     """Maps each object whose changes are not applied, such as `view shop.totals`, to its last
     change's GTID.
@@ -88,25 +93,33 @@ class Survey:
     """
 
 
-async def survey_filter(
-    log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
-) -> Survey:
+async def predict_filter_effects(
+    log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
+) -> TableFilterSurvey:
     """Run the filter on the statements of these transactions, and follow renames to the end of the
     log.
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
     reader = _SurveyBuilder(patterns, gtids)
-    await read_from(log, gtids, end, partial(may_have_statement, words=[b""]), reader.take)
-    later = lacking(end.executed, log.state.executed)
+    await read_log_from_gtids(
+        log, gtids, end, partial(may_have_statement, words=[b""]), reader.take
+    )
+    later = find_missing_gtids(end.executed, log.state.executed)
     reader.continue_after_end(later)
     try:
         # Check quickly for a rename after the recovery's target first. Renames are rare, and
         # without one the other statements after the target do not matter.
-        await read_from(log, later, None, partial(may_have_statement, words=RENAMING), reader.peek)
+        await read_log_from_gtids(
+            log, later, None, partial(may_have_statement, words=RENAME_KEYWORDS), reader.peek
+        )
         if reader.has_later_rename:
-            await read_from(
-                log, later, None, partial(may_have_statement, words=NAMING), reader.take
+            await read_log_from_gtids(
+                log,
+                later,
+                None,
+                partial(may_have_statement, words=TABLE_NAMING_KEYWORDS),
+                reader.take,
             )
     # Only note the error, because a damaged binlog file after the recovery's target must not
     # prevent the recovery.
@@ -122,7 +135,7 @@ class _SurveyBuilder:
     """
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
-        self.found = Survey(unseen=set(patterns.unmatched(())))
+        self.found = TableFilterSurvey(unseen=set(patterns.unmatched(())))
         self.has_later_rename = False
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
@@ -143,30 +156,36 @@ class _SurveyBuilder:
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Prefilter(Criteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes)
+        relevant = Prefilter(
+            SearchCriteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes
+        )
         for row, batch in parts:
             for packet in relevant.statements(batch, row.row.packets).tolist():
-                if len(self.found.refused) >= REFUSED_MAX:
+                if len(self.found.refused) >= UNFILTERABLE_TRANSACTIONS_MAX:
                     return
                 # Release the GIL regularly, because the event loop's thread would otherwise wait 5
                 # ms for it.
                 time.sleep(0)
                 gtid = batch.transaction_before(packet + 1) or self._last
-                event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
+                event, _, is_whole = next(
+                    iter_event_data(batch, packet, packet + 1, crc_bytes=crc_bytes)
+                )
                 if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
                     # Ignore a malformed event in this advance scan, because replication itself will
                     # stop at that event.
                     with suppress(MalformedEventError):
-                        self._statement(format_gtid(*gtid), event, file.start.server_version)
+                        self._survey_statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
 
     def peek(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         """Set `has_later_rename` if these parts rename a table from or to a listed name."""
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Prefilter(Criteria(kind=DDL), crc_bytes=crc_bytes)
+        relevant = Prefilter(SearchCriteria(kind=DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
             packets = relevant.statements(batch, row.row.packets)
-            for _, event in statements_with(RENAMING, batch, packets, crc_bytes=crc_bytes):
+            for _, event in find_statements_with_words(
+                RENAME_KEYWORDS, batch, packets, crc_bytes=crc_bytes
+            ):
                 with suppress(MalformedEventError):
                     names = (name for pair in statement_of(event).renames for name in pair)
                     if any(self._patterns.matches(name.db, name.table) for name in names):
@@ -185,30 +204,38 @@ class _SurveyBuilder:
                 new, names = history.name_at(old, point, end), found.names_at_end
             else:
                 new, names = history.name_at(old, end, history.now), found.later_names
-            if new is None or new == old or is_working_copy(old.name):
+            if new is None or new == old or is_schema_change_copy(old.name):
                 continue
-            if any(self._patterns.pattern_of(each.schema, each.name) for each in (old, new)):
-                names[self._pattern(old.schema, old.name)] = self._pattern(new.schema, new.name)
+            if any(
+                self._patterns.most_specific_pattern(each.schema, each.name) for each in (old, new)
+            ):
+                names[self._normalized_table_pattern(old.schema, old.name)] = (
+                    self._normalized_table_pattern(new.schema, new.name)
+                )
 
-    def _pattern(self, db: str, table: str) -> str:
-        pattern = pattern_for(db, table)
+    def _normalized_table_pattern(self, db: str, table: str) -> str:
+        pattern = exact_table_pattern(db, table)
         return pattern.lower() if self._patterns.ignore_case else pattern
 
-    def _note_names(self, gtid: str, statement: Statement) -> None:
-        is_of_names = statement.verb in {"CREATE", "DROP"} and statement.object in _NAMED
+    def _record_name_changes(self, gtid: str, statement: Statement) -> None:
+        is_of_names = (
+            statement.verb in {"CREATE", "DROP"} and statement.object in _TRACKED_OBJECT_KINDS
+        )
         if not (is_of_names or statement.renames):
             return
-        if (point := self._history.now) >= _HISTORY_MAX:
-            self.found.names_doubt = f"over {_HISTORY_MAX:,} statements create or drop tables"
+        if (point := self._history.now) >= _TRACKED_DDL_STATEMENTS_MAX:
+            self.found.names_doubt = (
+                f"over {_TRACKED_DDL_STATEMENTS_MAX:,} statements create or drop tables"
+            )
             return
         self._renamed += [(Table(old.db, old.table), point) for old, _ in statement.renames]
         self._history.add(replace(statement, text=""), label=gtid)
 
-    def _note_new(self, statement: Statement) -> None:
+    def _record_created_objects(self, statement: Statement) -> None:
         """Record the tables and schemas that this statement creates, because the restored backup
         need not contain them.
         """
-        if len(self._is_new) + len(self.found.new_schemas) >= _NAMES_MAX:
+        if len(self._is_new) + len(self.found.new_schemas) >= _TRACKED_NAMES_MAX:
             return
         does, is_conditional = (statement.verb, statement.object), "EXISTS" in statement.options
         if does == ("CREATE", "DATABASE") and statement.subject:
@@ -222,44 +249,50 @@ class _SurveyBuilder:
             self._created.add(statement.tables[0])
         targets = {new for _, new in statement.renames}
         for name in statement.names:
-            self._is_new.setdefault(self._pattern(name.db, name.table), is_fresh or name in targets)
+            self._is_new.setdefault(
+                self._normalized_table_pattern(name.db, name.table), is_fresh or name in targets
+            )
 
-    def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
+    def _survey_statement(self, gtid: str, event: bytes, server_version: str) -> None:
         statement = statement_of(event)
         if "TEMPORARY" not in statement.options and not statement.is_unfinished:
-            self._note_names(gtid, statement)
+            self._record_name_changes(gtid, statement)
             if self._end is None:
-                self._note_new(statement)
+                self._record_created_objects(statement)
         if not statement.kind or self._end is not None:
             return
         query, patterns = Query.decode(event), self._patterns
         verdict = self._filter.judge(query, query.text(), server_version)
         names = [(name.db, name.table) for name in statement.names if name.table != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
-        for other in (self._pattern(name.db, name.table) for name in verdict.other_names):
+        for other in (
+            self._normalized_table_pattern(name.db, name.table) for name in verdict.other_names
+        ):
             self.found.unseen.intersection_update(patterns.unmatched(own))
-            if len(self.found.other_names) <= PATTERNS_MAX:
+            if len(self.found.other_names) <= TABLE_PATTERNS_MAX:
                 self.found.other_names.setdefault(other, (gtid, self._is_new.get(other, False)))
         is_old = verdict.assumes_no_trigger and statement.tables[0] not in self._created
-        if is_old and len(self.found.checksum_tables) < DEFINITIONS_MAX:
+        if is_old and len(self.found.checksum_tables) < REPORTED_DEFINITIONS_MAX:
             self.found.checksum_tables.setdefault(str(statement.tables[0]), gtid)
         if verdict.action is Action.REFUSE:
             self.found.refused.setdefault(gtid, verdict)
-            for parent in (self._pattern(name.db, name.table) for name in verdict.parents):
+            for parent in (
+                self._normalized_table_pattern(name.db, name.table) for name in verdict.parents
+            ):
                 self.found.unseen.intersection_update(patterns.unmatched(own))
                 self.found.parents[parent] = self._is_new.get(parent, False)
-        elif statement.object in PROGRAMS and (name := statement.subject):
-            if verdict.action is Action.DROP and patterns.has_any_of(name.db):
+        elif statement.object in STORED_PROGRAM_KINDS and (name := statement.subject):
+            if verdict.action is Action.DROP and patterns.may_match_in_database(name.db):
                 what = f"{statement.object.lower()} {name.db}.{name.table}"
-                self._note_program(what, gtid, statement)
+                self._record_program_change(what, gtid, statement)
         elif own:
             if verdict.loses_keys:
-                self._note(f"a foreign key of {'.'.join(own[0])}", gtid)
+                self._record_skipped_definition(f"a foreign key of {'.'.join(own[0])}", gtid)
             # A DROP is logged even for a missing table, so it does not prove that the table exists.
             if statement.verb != "DROP":
                 self.found.unseen.intersection_update(patterns.unmatched(own))
 
-    def _note_program(self, what: str, gtid: str, statement: Statement) -> None:
+    def _record_program_change(self, what: str, gtid: str, statement: Statement) -> None:
         """Record a change of a view or stored program.
 
         A program that the surveyed transactions both create and drop, such as a trigger of an
@@ -267,13 +300,13 @@ class _SurveyBuilder:
         """
         definitions = self.found.definitions
         is_new = statement.verb == "CREATE" and not statement.options and what not in definitions
-        if is_new and len(self._new_programs) < _NAMES_MAX:
+        if is_new and len(self._new_programs) < _TRACKED_NAMES_MAX:
             self._new_programs.add(what)
         if statement.verb == "DROP" and what in self._new_programs:
             definitions.pop(what, None)
         else:
-            self._note(what, gtid)
+            self._record_skipped_definition(what, gtid)
 
-    def _note(self, what: str, gtid: str) -> None:
-        if what in self.found.definitions or len(self.found.definitions) < DEFINITIONS_MAX:
+    def _record_skipped_definition(self, what: str, gtid: str) -> None:
+        if what in self.found.definitions or len(self.found.definitions) < REPORTED_DEFINITIONS_MAX:
             self.found.definitions[what] = gtid

@@ -1,8 +1,8 @@
 """Formats sets of left-out transactions for requests and messages. This module does no I/O.
 
-Up to `LEFT_OUT_MAX` transactions are listed individually. A job that ran alongside other work has a
-separate GTID interval for each of its transactions. The text of such a set may be too long for a
-request, so it is compressed.
+Up to `SKIPPED_INDIVIDUALLY_MAX` transactions are listed individually. A job that ran alongside
+other work has a separate GTID interval for each of its transactions. The text of such a set may be
+too long for a request, so it is compressed.
 """
 
 import zlib
@@ -12,51 +12,59 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, each_gtid
-from kingbus.recovery.plan import LEFT_OUT_MAX, one_transaction
-from kingbus.search.question import text_for_search, transactions
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, iter_gtid_strings
+from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, parse_single_gtid
+from kingbus.search.question import format_transaction_set, transactions
 
-_PACKED: Final = "packed:"
-_PLAIN_CHARS_MAX: Final = 16 << 10
+_COMPRESSED_GTIDS_PREFIX: Final = "packed:"
+_UNCOMPRESSED_GTID_CHARS_MAX: Final = 16 << 10
 _ENCODED_BYTES_MAX: Final = 8 << 20
-_INTERVAL_BYTES: Final = 16
+_GTID_INTERVAL_BYTES: Final = 16
 
 
-def is_many(gtids: GtidSet) -> bool:
-    return gtids.count() > LEFT_OUT_MAX
+def has_too_many_to_list(gtids: GtidSet) -> bool:
+    return gtids.count() > SKIPPED_INDIVIDUALLY_MAX
 
 
 def split_unless_many(gtids: GtidSet) -> list[GtidSet]:
     """Split a GTID set into single transactions, or keep it whole if it has too many."""
-    return [gtids] if is_many(gtids) else list(map(one_transaction, each_gtid(gtids)))
+    return (
+        [gtids]
+        if has_too_many_to_list(gtids)
+        else list(map(parse_single_gtid, iter_gtid_strings(gtids)))
+    )
 
 
 def named(gtids: GtidSet) -> str:
     """Format a GTID set for a message, abbreviating it if it has many transactions."""
-    if is_many(gtids):
-        return f"{next(each_gtid(gtids))} and {gtids.count() - 1:,} more"
-    return ", ".join(each_gtid(gtids))
+    if has_too_many_to_list(gtids):
+        return f"{next(iter_gtid_strings(gtids))} and {gtids.count() - 1:,} more"
+    return ", ".join(iter_gtid_strings(gtids))
 
 
 def listed(gtids: GtidSet) -> list[str]:
     """Format a GTID set as a list for the API, whose items `transactions` can parse."""
-    return [text_for_search(gtids)] if is_many(gtids) else list(each_gtid(gtids))
+    return (
+        [format_transaction_set(gtids)]
+        if has_too_many_to_list(gtids)
+        else list(iter_gtid_strings(gtids))
+    )
 
 
-def for_request(gtids: GtidSet) -> list[str]:
+def encode_gtids_for_request(gtids: GtidSet) -> list[str]:
     """Format a GTID set as a list of strings for an API request, and compress any string that is
-    too long. `from_request` parses the result.
+    too long. `decode_gtids_from_request` parses the result.
 
     A node of an earlier version refuses a set with many transactions.
     """
-    return [packed(text, transactions) for text in listed(gtids)]
+    return [compress_gtid_text(text, transactions) for text in listed(gtids)]
 
 
-def from_request(texts: list[str]) -> GtidSet:
+def decode_gtids_from_request(texts: list[str]) -> GtidSet:
     """Parse the list of strings in which an API request gives the transactions to skip into a GTID
     set.
 
-    The strings may be compressed by `for_request`. Raises MalformedGtidSetError.
+    The strings may be compressed by `encode_gtids_for_request`. Raises MalformedGtidSetError.
     """
     found = GtidSet()
     for text in texts:
@@ -64,35 +72,38 @@ def from_request(texts: list[str]) -> GtidSet:
     return found
 
 
-def packed(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> str:
+def compress_gtid_text(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> str:
     """Compress the text of a long GTID set so that it fits into an API request, and return a short
     text unchanged.
 
     `parse` converts the text to a set. `unpacked` reverses the compression.
     """
-    if len(text) <= _PLAIN_CHARS_MAX:
+    if len(text) <= _UNCOMPRESSED_GTID_CHARS_MAX:
         return text
     data = np.frombuffer(parse(text).encode(), np.uint8)
     # Store differences, which compress well because each interval resembles the previous one.
     steps = data.copy()
-    steps[_INTERVAL_BYTES:] -= data[:-_INTERVAL_BYTES]
-    return _PACKED + b64encode(zlib.compress(steps.tobytes())).decode()
+    steps[_GTID_INTERVAL_BYTES:] -= data[:-_GTID_INTERVAL_BYTES]
+    return _COMPRESSED_GTIDS_PREFIX + b64encode(zlib.compress(steps.tobytes())).decode()
 
 
 def unpacked(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> GtidSet:
-    """Parse a GTID set from an API request, in which a long set is sent compressed by `packed`.
+    """Parse a GTID set from an API request, in which a long set is sent compressed by
+    `compress_gtid_text`.
 
     `parse` is used for uncompressed text. Raises MalformedGtidSetError.
     """
-    if not text.startswith(_PACKED):
+    if not text.startswith(_COMPRESSED_GTIDS_PREFIX):
         return parse(text)
     stream = zlib.decompressobj()
     try:
-        steps = stream.decompress(b64decode(text[len(_PACKED) :]), _ENCODED_BYTES_MAX)
+        steps = stream.decompress(
+            b64decode(text[len(_COMPRESSED_GTIDS_PREFIX) :]), _ENCODED_BYTES_MAX
+        )
     except (ValueError, zlib.error) as error:
         raise MalformedGtidSetError("a packed GTID set is damaged") from error
     if not stream.eof:
         raise MalformedGtidSetError("a packed GTID set is truncated or too large")
-    padded = np.frombuffer(steps + bytes(-len(steps) % _INTERVAL_BYTES), np.uint8)
-    data = padded.reshape(-1, _INTERVAL_BYTES).cumsum(axis=0, dtype=np.uint8)
+    padded = np.frombuffer(steps + bytes(-len(steps) % _GTID_INTERVAL_BYTES), np.uint8)
+    data = padded.reshape(-1, _GTID_INTERVAL_BYTES).cumsum(axis=0, dtype=np.uint8)
     return GtidSet.decode(data.tobytes()[: len(steps)])

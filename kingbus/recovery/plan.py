@@ -9,27 +9,33 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.header import FIRST_POSITION
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
+from kingbus.binlog.header import FIRST_EVENT_POSITION
+from kingbus.binlog.mariadb_gtid import (
+    MARIADB,
+    MYSQL,
+    Position,
+    is_mariadb_key,
+    make_domain_server_key,
+)
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import INDEX_BASE
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE
 from kingbus.search.question import transactions
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.gaps import purged_before_first_file
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-LEFT_OUT_MAX: Final = 100
+SKIPPED_INDIVIDUALLY_MAX: Final = 100
 """The most transactions that are left out individually, each with its own stop and statements in
 the plan. Larger numbers are left out as one set.
 """
-TRANSACTIONS_A_SECOND: Final = 2000
+APPLIED_TRANSACTIONS_PER_SECOND: Final = 2000
 """How many small transactions a server with two processors and durable settings applies per
 second.
 """
-BYTES_A_SECOND: Final = 20 << 20
+APPLIED_BYTES_PER_SECOND: Final = 20 << 20
 """The bytes of large transactions applied per second. Both rates serve only for an initial
 estimate.
 """
@@ -95,18 +101,21 @@ class Plan:
         """The estimated number of seconds that a typical server needs to apply this recovery's
         transactions.
         """
-        by_count, by_size = self.transactions / TRANSACTIONS_A_SECOND, self.size / BYTES_A_SECOND
+        by_count, by_size = (
+            self.transactions / APPLIED_TRANSACTIONS_PER_SECOND,
+            self.size / APPLIED_BYTES_PER_SECOND,
+        )
         return round(max(by_count, by_size))
 
 
-def flavor_of(gtids: GtidSet) -> str:
+def gtid_set_flavor(gtids: GtidSet) -> str:
     """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
     if not gtids:
         return ""
-    return MARIADB if any(map(is_key, gtids.uuids())) else MYSQL
+    return MARIADB if any(map(is_mariadb_key, gtids.uuids())) else MYSQL
 
 
-def one_transaction(text: str) -> GtidSet:
+def parse_single_gtid(text: str) -> GtidSet:
     """Parse a single GTID into a set. Raises MalformedGtidSetError."""
     found = transactions(text)
     if found.count() != 1:
@@ -114,13 +123,13 @@ def one_transaction(text: str) -> GtidSet:
     return found
 
 
-def lacking(had: GtidSet, target: GtidSet) -> GtidSet:
+def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
     """Return the part of `target` that a server with the GTID set `had` lacks.
 
     A MariaDB server has everything in a domain up to its last sequence number, whichever server
     wrote it.
     """
-    if flavor_of(had) != MARIADB:
+    if gtid_set_flavor(had) != MARIADB:
         return target.subtract(had)
     position, found = Position.of(had), GtidSet()
     for uuid, tag, first, last in target.runs():
@@ -130,9 +139,9 @@ def lacking(had: GtidSet, target: GtidSet) -> GtidSet:
     return found
 
 
-def text_of(gtids: GtidSet) -> str:
+def format_gtid_set(gtids: GtidSet) -> str:
     """Format a GTID set as its server would, which for MariaDB is the last GTID of each domain."""
-    return str(Position.of(gtids)) if flavor_of(gtids) == MARIADB else str(gtids)
+    return str(Position.of(gtids)) if gtid_set_flavor(gtids) == MARIADB else str(gtids)
 
 
 def plan_recovery(
@@ -151,24 +160,26 @@ def plan_recovery(
             "a recovery needs GTIDs, but the source is relayed by position",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
-    _check_flavor(backup, executed)
+    _check_same_flavor(backup, executed)
     if not backup.contains(gtids_by_position(state.source)):
         raise PlanError(
             "the backup is from before the relay changed from positions to GTIDs",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
-    if unknown := _never_logged(backup, state):
+    if unknown := _find_never_logged_gtids(backup, state):
         raise PlanError(
-            f"the backup contains transactions that the source never sent: {_short(unknown)}",
+            "the backup contains transactions that the source "
+            f"never sent: {_abbreviate_gtid_set(unknown)}",
             hint="check whether it is a backup of another server, or of one with its own writes",
         )
-    if later := _after_end(backup, target, executed):
+    if later := _find_gtids_after_end(backup, target, executed):
         raise PlanError(
-            f"the backup was taken after that end: it already contains {_short(later)}",
+            "the backup was taken after that end: it already "
+            f"contains {_abbreviate_gtid_set(later)}",
             hint="restore an older backup",
         )
-    _check_left_out(backup, target, left_out)
-    needed = lacking(backup, target).subtract(left_out)
+    _check_skipped_gtids(backup, target, left_out)
+    needed = find_missing_gtids(backup, target).subtract(left_out)
     missing = needed.intersect(state.purged)
     return Plan(
         start=backup,
@@ -176,42 +187,42 @@ def plan_recovery(
         missing=missing,
         left_out=left_out,
         transactions=needed.count(),
-        parts=_parts(state, needed.subtract(missing), end),
+        parts=_list_file_parts_to_apply(state, needed.subtract(missing), end),
     )
 
 
-def _never_logged(backup: GtidSet, state: State) -> GtidSet:
+def _find_never_logged_gtids(backup: GtidSet, state: State) -> GtidSet:
     """Return the backup's transactions that were never in the log.
 
     A MariaDB position names one transaction of each domain. If that transaction is older than the
     log, it cannot be checked and is accepted.
     """
-    if flavor_of(backup) != MARIADB:
+    if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(state.executed)
     found, purged = GtidSet(), Position.of(purged_before_first_file(state))
     for domain, (server, last) in Position.of(backup).last.items():
-        key = key_of(domain, server)
+        key = make_domain_server_key(domain, server)
         if last > purged.end_of(key) and not state.executed.contains_gtid(key, "", last):
             found.add(key, "", last, last)
     return found
 
 
-def _after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
+def _find_gtids_after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
     """Return the backup's transactions that come after the recovery's target. For MariaDB, return
     only the last GTID of each such domain.
     """
-    if flavor_of(backup) != MARIADB:
+    if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(end)
     found, highest, later = GtidSet(), Position.of(end), executed.subtract(end)
     for domain, (server, last) in Position.of(backup).last.items():
-        key = key_of(domain, server)
+        key = make_domain_server_key(domain, server)
         if last > highest.end_of(key) or later.contains_gtid(key, "", last):
             found.add(key, "", last, last)
     return found
 
 
-def _check_flavor(backup: GtidSet, executed: GtidSet) -> None:
-    of_backup, of_log = flavor_of(backup), flavor_of(executed)
+def _check_same_flavor(backup: GtidSet, executed: GtidSet) -> None:
+    of_backup, of_log = gtid_set_flavor(backup), gtid_set_flavor(executed)
     if of_backup and of_log and of_backup != of_log:
         names = {MYSQL: "MySQL", MARIADB: "MariaDB"}
         raise PlanError(
@@ -219,20 +230,20 @@ def _check_flavor(backup: GtidSet, executed: GtidSet) -> None:
         )
 
 
-def _check_left_out(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None:
+def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None:
     if outside := left_out.subtract(target):
         raise PlanError(
-            f"{_short(outside)} cannot be left out: it is not before that end",
+            f"{_abbreviate_gtid_set(outside)} cannot be left out: it is not before that end",
             hint="a recovery that ends before a transaction does not apply it",
         )
-    if had := left_out.subtract(lacking(backup, left_out)):
+    if had := left_out.subtract(find_missing_gtids(backup, left_out)):
         raise PlanError(
-            f"{_short(had)} cannot be left out: the backup contains it",
+            f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it",
             hint="restore an older backup",
         )
 
 
-def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
+def _list_file_parts_to_apply(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
     """List the parts of files to apply. A file that also has other transactions counts in
     proportion.
     """
@@ -246,9 +257,9 @@ def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
         applied = held.intersect(needed).count()
         if applied:
             position = end.position if file.ordinal == end.ordinal else file.end_position
-            size = position - max(file.cut_position, FIRST_POSITION)
+            size = position - max(file.cut_position, FIRST_EVENT_POSITION)
             size = size * applied // held.count()
-            archived = file.first_index >= INDEX_BASE
+            archived = file.first_index >= ARCHIVED_ROW_INDEX_BASE
             found.append(
                 FilePart(file=file.served_name, size=size, until=position, archived=archived)
             )
@@ -258,5 +269,5 @@ def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
     return found[::-1]
 
 
-def _short(gtids: GtidSet) -> str:
-    return plain(text_of(gtids), 500)
+def _abbreviate_gtid_set(gtids: GtidSet) -> str:
+    return escape_and_truncate(format_gtid_set(gtids), 500)

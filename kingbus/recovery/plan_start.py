@@ -5,13 +5,13 @@ from typing import Final
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.plan import PlanError
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import Readable
-from kingbus.search.file_scan import FileScan, begins_transaction
-from kingbus.texts import plain
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.search.file_scan import FileScan, row_starts_transaction
+from kingbus.texts import escape_and_truncate
 
 _OTHER_SERVER_HINT: Final = (
     "if that is a position of another server, such as a replica, name the backup's GTID set: "
@@ -19,12 +19,12 @@ _OTHER_SERVER_HINT: Final = (
 )
 
 
-async def gtids_before_position(log: Readable, name: str, position: int) -> GtidSet:
+async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -> GtidSet:
     """Return the GTID set that the source had executed before this position in one of its files.
 
     Raises PlanError, PurgedWhileReadingError and InstallingError.
     """
-    place = f"{plain(name)}:{position}"
+    place = f"{escape_and_truncate(name)}:{position}"
     files = [file for file in log.state.files if name in {file.name, file.served_name}]
     fitting = [file for file in files if position <= file.end_position]
     if not files:
@@ -44,35 +44,40 @@ async def gtids_before_position(log: Readable, name: str, position: int) -> Gtid
         )
     found: GtidSet | None = None
     with log.reading():
-        found = await _executed_before(log, fitting[0], position)
+        found = await _gtids_executed_before(log, fitting[0], position)
     assert found is not None, "`reading` raises if it ends early"
     return found
 
 
-async def _executed_before(log: Readable, file: FileRow, position: int) -> GtidSet:
+async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: int) -> GtidSet:
     scan = FileScan(log, file)
     before = GtidSet.decode(log.state.previous_gtids(file))
-    end = await _last_end(scan, position) if position > FIRST_POSITION else None
+    end = (
+        await _find_last_transaction_end(scan, position)
+        if position > FIRST_EVENT_POSITION
+        else None
+    )
     if end is None:
         return before
     if end.position > position:
         raise PlanError(
-            f"the backup was taken at {plain(file.name)}:{position}, which is in the middle of a "
+            f"the backup was taken at {escape_and_truncate(file.name)}:{position}, "
+            "which is in the middle of a "
             "transaction here",
             hint=_OTHER_SERVER_HINT,
         )
     return end.executed
 
 
-async def _last_end(scan: FileScan, position: int) -> LogEnd | None:
+async def _find_last_transaction_end(scan: FileScan, position: int) -> LogEnd | None:
     """Find the end of the last transaction that begins before the position, or None if there is
     none.
     """
     while (row := await scan.next_row()) is not None:
-        if row.row.end_position <= position or not begins_transaction(row):
+        if row.row.end_position <= position or not row_starts_transaction(row):
             continue
         batch = await scan.batch(row)
         place = batch.transactions_before(position)
         if place < np.count_nonzero(batch.transaction_packets < row.row.packets):
-            return await scan.end_before(row, place)
-    return await scan.last_end()
+            return await scan.end_before_transaction(row, place)
+    return await scan.end_of_last_transaction()

@@ -7,7 +7,7 @@ offline tools and changes nothing. This module must not depend on how the stores
 
 from collections.abc import Iterator
 
-from kingbus.errors import REPLACE_MEMBER
+from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType
 from kingbus.state.changes import Changes
@@ -20,14 +20,14 @@ from kingbus.storage.state_store import StateStore
 
 __all__ = ["StateDiffersError", "apply_entry", "check_state"]
 
-READ_BYTES = 4 << 20
-ROWS_READ = 1000
+LOG_READ_BYTES = 4 << 20
+ROWS_PER_READ = 1000
 
 
 class StateDiffersError(StorageError):
     """The database does not agree with the log."""
 
-    hint = f"kingbus storage repair, or {REPLACE_MEMBER}"
+    hint = f"kingbus storage repair, or {REPLACE_MEMBER_ADVICE}"
 
 
 def check_state(database: StateStore, log: LogStore) -> Iterator[tuple[int, int]]:
@@ -66,7 +66,9 @@ def _check_channel(
             f"the database's checkpoint is at index {stored.index}, "
             f"beyond its applied index {applied}"
         )
-    yield from _compare(database, log, stored, _initial_state(database, log, stored), applied)
+    yield from _replay_and_compare(
+        database, log, stored, _initial_state(database, log, stored), applied
+    )
 
 
 def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> RelayState | None:
@@ -85,7 +87,7 @@ def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> R
     return RelayState.from_record(stored.at_start(start))
 
 
-def _compare(
+def _replay_and_compare(
     database: StateStore, log: LogStore, stored: RelayState, again: RelayState | None, applied: int
 ) -> Iterator[tuple[int, int]]:
     if again is None:
@@ -95,7 +97,7 @@ def _compare(
     first = stored.files[0].first_index if stored.files else 0
     rows = _RowComparer(database, max(first, again.index + 1), stored.channel)
     while again.index < applied:
-        for entry in log.read(again.index + 1, applied + 1, READ_BYTES):
+        for entry in log.read(again.index + 1, applied + 1, LOG_READ_BYTES):
             changes = apply_entry(again, entry)
             if changes is not None:
                 rows.note(changes)
@@ -154,8 +156,8 @@ class _RowComparer:
         The caller must be sure that no later entry changes those rows.
         """
         while self._next < stop:
-            stored = self._database.batch_rows(self._channel, self._next, ROWS_READ)
-            end = stored[-1][0] + 1 if len(stored) == ROWS_READ else stop
+            stored = self._database.batch_rows(self._channel, self._next, ROWS_PER_READ)
+            end = stored[-1][0] + 1 if len(stored) == ROWS_PER_READ else stop
             end = min(end, stop)
             found = {index: row for index, row in stored if index < end}
             made = {index: row for index, row in self._made.items() if self._next <= index < end}

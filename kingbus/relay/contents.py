@@ -16,52 +16,54 @@ from google.protobuf.message import DecodeError
 
 from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.event_types import ALL_ROWS_TYPES, EventType
+from kingbus.binlog.event_types import ALL_ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import (
-    LOAD_BYTES,
+    LOAD_QUERY_EXTRA_BYTES,
     QUERY_POST_HEADER,
-    QUERY_SCHEMA_LENGTH,
-    QUERY_STATUS_LENGTH,
+    QUERY_SCHEMA_LENGTH_OFFSET,
+    QUERY_STATUS_LENGTH_OFFSET,
     TABLE_ID_BYTES,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.mariadb_gtid import is_key
-from kingbus.binlog.packet_layout import EVENT_AT
-from kingbus.binlog.table_map import BODY_AT
+from kingbus.binlog.mariadb_gtid import is_mariadb_key
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.pb import record_pb2
 from kingbus.relay.served_batch import ServedBatch
 
-NAMES_BYTES_MAX: Final = 32 << 10
+TABLE_NAMES_BYTES_MAX: Final = 32 << 10
 """The maximum total size of the table names in the summary that lets a search skip a part of the
 binlog.
 """
-TEXT_BYTES_MAX: Final = 64 << 10
+STATEMENT_TEXT_BYTES_MAX: Final = 64 << 10
 """No Bloom filter is built for a batch with more statement text than this, because most bits would
 be set.
 """
-_FILTER_BITS: Final = 14
+_BLOOM_FILTER_HASH_BITS: Final = 14
 
 Types = npt.NDArray[np.uint8]
 TableEvent = tuple[bytes, bytes, int]
 """A schema and a table name, both case-folded, and the type of an event about that table."""
 
 
-def type_table(*types: int) -> npt.NDArray[np.bool_]:
+def build_event_type_mask(*types: int) -> npt.NDArray[np.bool_]:
     """Build a lookup table that is True for these binlog event types."""
     table = np.zeros(256, dtype=np.bool_)
     table[list(types)] = True
     return table
 
 
-COMPRESSED: Final = type_table(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
+COMPRESSED: Final = build_event_type_mask(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
 """The event types that must be decompressed to find their tables."""
-ANNOTATIONS: Final = type_table(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
-ROWS: Final = type_table(*ALL_ROWS_TYPES)
-_STATEMENTS: Final = type_table(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
-_HEAD_BYTES: Final = len("ROLLBACK")
+ANNOTATION_EVENT_MASK: Final = build_event_type_mask(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
+ROW_EVENT_MASK: Final = build_event_type_mask(*ALL_ROW_EVENT_TYPES)
+_STATEMENT_EVENT_MASK: Final = build_event_type_mask(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
+_TRIVIAL_STATEMENT_BYTES: Final = len("ROLLBACK")
 """Statements up to this length, such as BEGIN and COMMIT, change no data."""
-_SAVEPOINTS: Final = [int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:7], b"ROLLBAC")]
+_SAVEPOINT_PREFIXES: Final = [
+    int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:7], b"ROLLBAC")
+]
 """The first seven bytes of the statements that set a savepoint or roll back to it, as integers."""
 
 
@@ -149,14 +151,14 @@ def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequenc
     """
     if contents is None:
         return True
-    if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
+    if contents.has_compressed and (not gtids or any(map(is_mariadb_key, gtids.uuids()))):
         # Assume a match, because MariaDB can compress statements, which hides their words. MySQL
         # compresses only row events.
         return True
     return any(map(contents.may_contain_word, words))
 
 
-def statements_with(
+def find_statements_with_words(
     words: Sequence[bytes], batch: ServedBatch, packets: Numbers, *, crc_bytes: int
 ) -> Iterator[tuple[int, bytes]]:
     """Yield the packet number and event of each statement in `packets` that is compressed or
@@ -166,55 +168,61 @@ def statements_with(
     """
     for packet in packets.tolist():
         start, end = batch.offsets[packet : packet + 2].tolist()
-        event = bytes(batch.packets[start + EVENT_AT : end - crc_bytes])
+        event = bytes(batch.packets[start + PACKET_EVENT_OFFSET : end - crc_bytes])
         is_compressed = batch.event_type(packet) == EventType.QUERY_COMPRESSED
         if is_compressed or any(map(event.lower().__contains__, words)):
             yield packet, event
 
 
-def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:
+def summarize_batch_contents(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:
     """Summarize the tables and statements in the first `count` packets of a batch."""
-    types = types_of(batch, count)
-    _, schemas, _, ends = statements_in(batch, types, crc_bytes=CRC_BYTES * has_checksums)
+    types = get_packet_event_types(batch, count)
+    _, schemas, _, ends = locate_batch_statements(batch, types, crc_bytes=CRC_BYTES * has_checksums)
     statements = None
-    if int((ends - schemas).sum()) <= TEXT_BYTES_MAX:
-        statements = _filter_of(b"\0".join(sorted(_distinct_slices(batch, schemas, ends))).lower())
+    if int((ends - schemas).sum()) <= STATEMENT_TEXT_BYTES_MAX:
+        statements = _compute_bloom_filter(
+            b"\0".join(sorted(_distinct_slices(batch, schemas, ends))).lower()
+        )
     return Contents(
-        tables=_tables_within_limit(_tables(batch, types)),
+        tables=_tables_within_limit(_collect_table_events(batch, types)),
         statements=statements,
-        has_annotations=bool(ANNOTATIONS[types].any()),
+        has_annotations=bool(ANNOTATION_EVENT_MASK[types].any()),
         has_compressed=bool(COMPRESSED[types].any()),
     )
 
 
 def _tables_within_limit(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
     names = {(schema, name) for schema, name, _ in tables}
-    return tables if sum(len(schema + name) for schema, name in names) <= NAMES_BYTES_MAX else None
+    return (
+        tables
+        if sum(len(schema + name) for schema, name in names) <= TABLE_NAMES_BYTES_MAX
+        else None
+    )
 
 
-def _filter_of(text: bytes) -> int:
+def _compute_bloom_filter(text: bytes) -> int:
     """Compute the Bloom filter of a text. Filters are stored, so this hash must never change."""
     if len(text) < 2:
         return 0
     letters = np.frombuffer(text, np.uint8).astype(np.uint32)
     pairs = letters[:-1] << 8 | letters[1:]
     grams = np.concatenate((pairs, (pairs[:-1] + (1 << 16)) << 8 | letters[2:]))
-    bits = np.zeros(1 << _FILTER_BITS, np.bool_)
-    bits[grams * np.uint32(0x9E3779B1) >> (32 - _FILTER_BITS)] = True
+    bits = np.zeros(1 << _BLOOM_FILTER_HASH_BITS, np.bool_)
+    bits[grams * np.uint32(0x9E3779B1) >> (32 - _BLOOM_FILTER_HASH_BITS)] = True
     return int.from_bytes(np.packbits(bits, bitorder="little").tobytes(), "little")
 
 
-_filter_of_word: Final = lru_cache(maxsize=256)(_filter_of)
+_filter_of_word: Final = lru_cache(maxsize=256)(_compute_bloom_filter)
 
 
-def types_of(batch: ServedBatch, count: int) -> Types:
+def get_packet_event_types(batch: ServedBatch, count: int) -> Types:
     """Return the event type of each of the first `count` packets, or 0 for a packet that continues
     an event.
     """
     return np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
 
 
-def statements_in(
+def locate_batch_statements(
     batch: ServedBatch, types: Types, *, crc_bytes: int
 ) -> tuple[Numbers, Numbers, Numbers, Numbers]:
     """Locate the statements in a batch that may change data.
@@ -222,48 +230,61 @@ def statements_in(
     Returns four arrays: their packet numbers, and the offsets at which their default schemas begin,
     their texts begin, and their texts end.
     """
-    packets = np.flatnonzero(_STATEMENTS[types])
-    places = batch.offsets[packets] + EVENT_AT
+    packets = np.flatnonzero(_STATEMENT_EVENT_MASK[types])
+    places = batch.offsets[packets] + PACKET_EVENT_OFFSET
     ends = batch.offsets[packets + 1] - crc_bytes
-    schemas = places + QUERY_POST_HEADER + batch.numbers_at(places + QUERY_STATUS_LENGTH, 2)
-    schemas += LOAD_BYTES * (types[packets] == EventType.EXECUTE_LOAD_QUERY)
-    texts = schemas + 1 + batch.numbers_at(places + QUERY_SCHEMA_LENGTH, 1)
-    long = np.flatnonzero(ends - texts > _HEAD_BYTES)
+    schemas = (
+        places + QUERY_POST_HEADER + batch.read_integers_at(places + QUERY_STATUS_LENGTH_OFFSET, 2)
+    )
+    schemas += LOAD_QUERY_EXTRA_BYTES * (types[packets] == EventType.EXECUTE_LOAD_QUERY)
+    texts = schemas + 1 + batch.read_integers_at(places + QUERY_SCHEMA_LENGTH_OFFSET, 1)
+    long = np.flatnonzero(ends - texts > _TRIVIAL_STATEMENT_BYTES)
     if len(long):
-        long = long[~np.isin(batch.numbers_at(texts[long], 7), _SAVEPOINTS)]
+        long = long[~np.isin(batch.read_integers_at(texts[long], 7), _SAVEPOINT_PREFIXES)]
     return packets[long], schemas[long], texts[long], ends[long]
 
 
 def table_ids(batch: ServedBatch, packets: Numbers) -> Numbers:
     """Return the table id in each of these TABLE_MAP or row events."""
-    return batch.numbers_at(batch.offsets[packets] + EVENT_AT + HEADER_BYTES, TABLE_ID_BYTES)
+    return batch.read_integers_at(
+        batch.offsets[packets] + PACKET_EVENT_OFFSET + HEADER_BYTES, TABLE_ID_BYTES
+    )
 
 
-def folded(name: bytes) -> bytes:
+def casefold_identifier(name: bytes) -> bytes:
     """Case-fold a schema or table name, so that names in any alphabet compare without regard to
     case.
     """
     return name.decode(errors="replace").casefold().encode()
 
 
-def mapped_tables(batch: ServedBatch, maps: Numbers) -> dict[int, set[tuple[bytes, bytes]]]:
+def map_table_ids_to_names(
+    batch: ServedBatch, maps: Numbers
+) -> dict[int, set[tuple[bytes, bytes]]]:
     """Map the table ids of these TABLE_MAP events to their case-folded schema and table names."""
-    events = batch.offsets[maps] + EVENT_AT
-    names = events + BODY_AT + 2 + batch.numbers_at(events + BODY_AT, 1)
-    ends = names + 1 + batch.numbers_at(names, 1)
+    events = batch.offsets[maps] + PACKET_EVENT_OFFSET
+    names = (
+        events
+        + ROW_EVENT_BODY_OFFSET
+        + 2
+        + batch.read_integers_at(events + ROW_EVENT_BODY_OFFSET, 1)
+    )
+    ends = names + 1 + batch.read_integers_at(names, 1)
     named: dict[int, set[tuple[bytes, bytes]]] = {}
     for head in _distinct_slices(batch, events + HEADER_BYTES, ends):
-        body = head[BODY_AT - HEADER_BYTES :] or b"\0"
+        body = head[ROW_EVENT_BODY_OFFSET - HEADER_BYTES :] or b"\0"
         schema, name = body[1 : 1 + body[0]], body[3 + body[0] :]
         number = int.from_bytes(head[:TABLE_ID_BYTES], "little")
-        named.setdefault(number, set()).add((folded(schema), folded(name)))
+        named.setdefault(number, set()).add(
+            (casefold_identifier(schema), casefold_identifier(name))
+        )
     return named
 
 
-def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
-    named = mapped_tables(batch, np.flatnonzero(types == EventType.TABLE_MAP))
+def _collect_table_events(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
+    named = map_table_ids_to_names(batch, np.flatnonzero(types == EventType.TABLE_MAP))
     found = {(*table, int(EventType.TABLE_MAP)) for each in named.values() for table in each}
-    rows = np.flatnonzero(ROWS[types])
+    rows = np.flatnonzero(ROW_EVENT_MASK[types])
     numbers = table_ids(batch, rows)
     starts = batch.transaction_packets
     numbers[rows < (starts[0] if len(starts) else len(types))] = -1

@@ -1,8 +1,8 @@
 """Presents the log as it was right after a chosen transaction, hiding everything that was added
 later.
 
-`EndedLog` wraps any `Readable`, so that readers behave as if that transaction were the newest. This
-module must not depend on who chose the end, or on who reads.
+`PointInTimeLog` wraps any `ReadableBinlog`, so that readers behave as if that transaction were the
+newest. This module must not depend on who chose the end, or on who reads.
 
 A row that reaches past the end is shortened to the packets before the end. Such a row is always
 read, and never sent directly from the segment.
@@ -21,11 +21,18 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PacketFile, Readable, Row, ServedState, Summary, shortened
+from kingbus.relay.served_rows import (
+    PacketFile,
+    ReadableBinlog,
+    Row,
+    ServedState,
+    Summary,
+    truncate_row_at_position,
+)
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.rising_names import RisingNames
+from kingbus.state.rising_names import MonotonicFileNames
 
-NEVER_LAST: Final = (1 << 63) - 1
+UNREACHABLE_LOG_INDEX: Final = (1 << 63) - 1
 """A Raft log index that no entry reaches. It serves as `last_index` of the binlog file in which a
 point-in-time recovery ends, so that readers never get that file's ROTATE event.
 """
@@ -33,7 +40,7 @@ point-in-time recovery ends, so that readers never get that file's ROTATE event.
 _T = TypeVar("_T")
 
 
-def files_until(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
+def list_files_up_to_end(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
     """Return the binlog files as they were at `end`, or an empty list if that position is not
     stored.
     """
@@ -47,14 +54,14 @@ def files_until(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
 def _ended(file: FileRow, end: LogEnd) -> FileRow:
     row = FileRow()
     row.CopyFrom(file)
-    row.end_position, row.last_index, row.closed = end.position, NEVER_LAST, False
+    row.end_position, row.last_index, row.closed = end.position, UNREACHABLE_LOG_INDEX, False
     gaps = [gap for gap in file.gaps if gap.start < end.position]
     row.ClearField("gaps")
     row.gaps.extend(gaps)
     return row
 
 
-class EndedState:
+class PointInTimeState:
     """Presents the relay state as it was at the end point of a point-in-time recovery. `live`
     returns the current state.
     """
@@ -66,7 +73,7 @@ class EndedState:
 
     @property
     def files(self) -> Sequence[FileRow]:
-        return files_until(self._live().files, self._end)
+        return list_files_up_to_end(self._live().files, self._end)
 
     @property
     def executed(self) -> GtidSet:
@@ -127,7 +134,7 @@ class EndedState:
         return self._live().source_uuids
 
     @property
-    def rising_names(self) -> RisingNames:
+    def rising_names(self) -> MonotonicFileNames:
         return self._live().rising_names
 
     def file(self, ordinal: int) -> FileRow | None:
@@ -144,28 +151,28 @@ class EndedState:
             self._file = row.first_index, row.cut_position, _ended(row, self._end)
         return self._file[2]
 
-    def file_named(self, served_name: str) -> FileRow | None:
-        row = self._live().file_named(served_name)
+    def find_file_by_name(self, served_name: str) -> FileRow | None:
+        row = self._live().find_file_by_name(served_name)
         return self.file(row.ordinal) if row is not None else None
 
     def previous_gtids(self, row: FileRow) -> bytes:
         return self._live().previous_gtids(row)
 
-    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
-        row = self._live().file_before(gtids)
+    def find_start_file_for_gtids(self, gtids: ReplicaGtids) -> FileRow | None:
+        row = self._live().find_start_file_for_gtids(gtids)
         return self.file(min(row.ordinal, self._end.ordinal)) if row is not None else None
 
-    def served_name_after(self, file: FileRow, name: str) -> str:
-        return self._live().served_name_after(file, name)
+    def get_next_served_file_name(self, file: FileRow, name: str) -> str:
+        return self._live().get_next_served_file_name(file, name)
 
 
-class EndedLog:
+class PointInTimeLog:
     """A view of the binlog that stops at the end point of a point-in-time recovery, for one reader.
-    Implements `served_rows.Readable`.
+    Implements `served_rows.ReadableBinlog`.
     """
 
     def __init__(
-        self, log: Readable, end: LogEnd, *, reached: Callable[[], None] = lambda: None
+        self, log: ReadableBinlog, end: LogEnd, *, reached: Callable[[], None] = lambda: None
     ) -> None:
         """Wrap `log`. `reached` is called when the reader has read everything and waits for
         more.
@@ -174,7 +181,7 @@ class EndedLog:
         self._end = end
         self._reached = reached
         self._last: Row | None = None
-        self.state = EndedState(lambda: log.state, end)
+        self.state = PointInTimeState(lambda: log.state, end)
 
     @property
     def pacing(self) -> Pacing:
@@ -183,7 +190,7 @@ class EndedLog:
     def reading(self) -> AbstractContextManager[None]:
         return self._log.reading()
 
-    async def wait_beyond(self, visible: VisibleEnd) -> None:
+    async def wait_for_new_events(self, visible: VisibleEnd) -> None:
         """Report that the reader has reached the recovery's end point, and wait for ever, because
         no event follows that point.
         """
@@ -199,7 +206,7 @@ class EndedLog:
             await trio.lowlevel.checkpoint()
             return [last]
         rows = await self._log.read_rows(after_index, limit, join_after=join_after)
-        return await self._until_end(rows)
+        return await self._truncate_rows_at_end(rows)
 
     async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
         row = self._log.state.file(file.ordinal)
@@ -208,7 +215,7 @@ class EndedLog:
         if (file.ordinal, position) >= (self._end.ordinal, self._end.position):
             position = self._end.position - 1  # Exclude a row that begins exactly at the end.
         found = await self._log.find_row(row, position, joined=joined)
-        return None if found is None else (await self._until_end([found]))[0]
+        return None if found is None else (await self._truncate_rows_at_end([found]))[0]
 
     async def read_batch(self, row: Row) -> ServedBatch:
         return await self._log.read_batch(row)
@@ -216,8 +223,8 @@ class EndedLog:
     async def read_start(self, file: FileRow) -> ServedBatch:
         return await self._log.read_start(file)
 
-    def summary_of(self, file: FileRow) -> Summary | None:
-        return self._log.summary_of(file)
+    def get_file_summary(self, file: FileRow) -> Summary | None:
+        return self._log.get_file_summary(file)
 
     def stored(self, row: Row) -> PacketFile | None:
         return self._log.stored(row)
@@ -225,13 +232,13 @@ class EndedLog:
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._log.in_thread(function)
 
-    async def _until_end(self, rows: Sequence[Row]) -> list[Row]:
+    async def _truncate_rows_at_end(self, rows: Sequence[Row]) -> list[Row]:
         end = self._end.ordinal, self._end.position
         kept = [each for each in rows if (each.row.file, each.row.start_position) < end]
         if kept and (kept[-1].row.file, kept[-1].row.end_position) >= end:
             row, last = kept[-1], self._last
             if last is None or (last.first, last.index) != (row.first, row.index):
                 batch = await self._log.read_batch(row)
-                last = self._last = shortened(row, batch, self._end.position)
+                last = self._last = truncate_row_at_position(row, batch, self._end.position)
             kept[-1] = last
         return kept

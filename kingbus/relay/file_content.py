@@ -1,18 +1,23 @@
 """Reads a stored binlog file as the source has it on disk: the magic number, then all events.
 
 This module finds the batches that hold a range of bytes, and removes their packet headers. If only
-parts of a file are stored, the parts are concatenated; `position_at` converts an offset to the
-position in the source's file. This module must not depend on who reads.
+parts of a file are stored, the parts are concatenated; `offset_to_binlog_position` converts an
+offset to the position in the source's file. This module must not depend on who reads.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION
+from kingbus.binlog.header import FILE_MAGIC, FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, event_ends, events_of
+from kingbus.relay.served_batch import (
+    PACKET_HEADER_BYTES,
+    ServedBatch,
+    event_ends,
+    extract_event_bytes,
+)
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row
 from kingbus.relay.walk import FileWalk
 
@@ -30,32 +35,34 @@ class FileChunk:
     closed: bool
 
 
-def gaps_of(file: FileRow) -> Iterator[tuple[int, int]]:
+def iterate_missing_ranges(file: FileRow) -> Iterator[tuple[int, int]]:
     """Yield the ranges of a binlog file that are not stored, as (begin, end) positions in order."""
     if file.cut_position:
-        yield FIRST_POSITION, file.cut_position
+        yield FIRST_EVENT_POSITION, file.cut_position
     for gap in file.gaps:
         if gap.end > file.cut_position:
             yield gap.start, gap.end
 
 
-def content_bytes(file: FileRow) -> int:
+def count_stored_bytes(file: FileRow) -> int:
     """Return the number of stored and visible bytes of a binlog file."""
-    return file.end_position - sum(end - start for start, end in gaps_of(file))
+    return file.end_position - sum(end - start for start, end in iterate_missing_ranges(file))
 
 
-def position_at(file: FileRow, offset: int) -> int:
+def offset_to_binlog_position(file: FileRow, offset: int) -> int:
     """Convert an offset among a file's stored bytes to the position in the source's binlog file."""
-    for start, end in gaps_of(file):
+    for start, end in iterate_missing_ranges(file):
         if offset < start:
             break
         offset += end - start
     return offset
 
 
-def _offset_of(file: FileRow, position: int) -> int:
+def _binlog_position_to_offset(file: FileRow, position: int) -> int:
     """Convert a stored position in the source's binlog file to an offset among the stored bytes."""
-    return position - sum(end - start for start, end in gaps_of(file) if end <= position)
+    return position - sum(
+        end - start for start, end in iterate_missing_ranges(file) if end <= position
+    )
 
 
 async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> FileChunk | None:
@@ -64,18 +71,18 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
 
     Raises PastEndError, PurgedWhileReadingError or InstallingError.
     """
-    found = log.state.file_named(name)
+    found = log.state.find_file_by_name(name)
     if found is None:
         return None
     file = FileRow()
     file.CopyFrom(found)  # Copy the row, because the file may grow during the read.
-    total = content_bytes(file)
+    total = count_stored_bytes(file)
     if offset > total:
         raise PastEndError(f"{name} has {total} bytes, and byte {offset} was asked for")
     stop = min(offset + size_max, total)
     data = FILE_MAGIC[offset:stop]
-    if stop > max(offset, FIRST_POSITION):
-        data += await _ChunkReader(log, file).read(max(offset, FIRST_POSITION), stop)
+    if stop > max(offset, FIRST_EVENT_POSITION):
+        data += await _ChunkReader(log, file).read(max(offset, FIRST_EVENT_POSITION), stop)
     return FileChunk(data=data, total=total, closed=file.closed)
 
 
@@ -91,23 +98,25 @@ class _ChunkReader:
         self._parts: list[tuple[ServedBatch, slice, slice]] = []
 
     async def read(self, start: int, stop: int) -> bytes:
-        row = await self._find(position_at(self._file, start))
+        row = await self._find_row_at_position(offset_to_binlog_position(self._file, start))
         walk = FileWalk(self._log, self._file, first=row.first)
-        at = await self._begin_of(row)
+        at = await self._get_row_start_offset(row)
         assert at <= start
         while at < stop:
             if (each := await walk.next_row()) is None:
                 raise self._purged_error()
             at = await self._take(walk, each, at, start, stop)
-        return await self._log.in_thread(self._joined)
+        return await self._log.in_thread(self._join_event_bytes)
 
-    def _joined(self) -> bytes:
-        return b"".join([events_of(batch, packets)[part] for batch, packets, part in self._parts])
+    def _join_event_bytes(self) -> bytes:
+        return b"".join(
+            [extract_event_bytes(batch, packets)[part] for batch, packets, part in self._parts]
+        )
 
     def _purged_error(self) -> PurgedWhileReadingError:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
-    async def _find(self, position: int) -> Row:
+    async def _find_row_at_position(self, position: int) -> Row:
         """Find the row in which the event that contains `position` begins."""
         row = await self._log.find_row(self._file, position, joined=True)
         if row is not None and row.row.begins_in_event:
@@ -116,14 +125,14 @@ class _ChunkReader:
             raise self._purged_error()
         return row
 
-    async def _begin_of(self, row: Row) -> int:
+    async def _get_row_start_offset(self, row: Row) -> int:
         """Return the offset in the binlog file at which a batch of events begins. At least one
         event must begin in that batch.
         """
         position = row.row.start_position
         if row.row.begins_in_event:
-            position = (await self._log.read_batch(row)).first_byte
-        return _offset_of(self._file, position)
+            position = (await self._log.read_batch(row)).first_byte_position
+        return _binlog_position_to_offset(self._file, position)
 
     async def _take(self, walk: FileWalk, row: Row, at: int, start: int, stop: int) -> int:
         """Collect the bytes between the file offsets `start` and `stop` from the batch of events
@@ -134,7 +143,7 @@ class _ChunkReader:
         inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
         if inside:
             # The row has only the middle of one event, which may have begun gigabytes earlier.
-            end = at + row.row.bytes - PACKET_HEADER * row.row.packets
+            end = at + row.row.bytes - PACKET_HEADER_BYTES * row.row.packets
             if end <= start:
                 return end
         batch = await walk.batch(row)

@@ -6,11 +6,11 @@ A reader that starts at a file and position needs them to continue by GTID later
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, split_key
-from kingbus.binlog.mariadb_order import position_of, server_ends
+from kingbus.binlog.mariadb_gtid import Position, split_domain_server_key
+from kingbus.binlog.mariadb_order import last_sequence_by_server, mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_rows import Row, gtids_of
+from kingbus.relay.served_rows import Row, decode_cached_gtid_set
 from kingbus.relay.walk import FileWalk
 
 ENTRIES: Final = 512
@@ -19,7 +19,9 @@ Each further round reads eight times as many.
 """
 
 
-async def position_before(log: ChannelLog, file: FileRow, position: int) -> Position | None:
+async def find_gtid_position_before(
+    log: ChannelLog, file: FileRow, position: int
+) -> Position | None:
     """Return the last GTID of each MariaDB domain among the transactions that begin before
     `position`.
 
@@ -29,26 +31,31 @@ async def position_before(log: ChannelLog, file: FileRow, position: int) -> Posi
     if position < file.cut_position:
         return None
     before = GtidSet.decode(state.previous_gtids(file))
-    begun = position_of(before, file.fallen).last
+    begun = mariadb_position_at_end(before, file.fallen).last
     row = await log.find_row(file, position)
     if row is None:
         return Position(begun)
-    if position < row.row.end_position and (await log.read_batch(row)).packet_at(position) is None:
+    if (
+        position < row.row.end_position
+        and (await log.read_batch(row)).find_packet_at_position(position) is None
+    ):
         return None
     following = state.file(file.ordinal + 1)
     ended = state.executed
     if following is not None:
         ended = GtidSet.decode(state.previous_gtids(following))
     # Search only for the MariaDB domains that have transactions in this binlog file.
-    domains = {split_key(key)[0] for key in server_ends(ended.subtract(before))}
+    domains = {
+        split_domain_server_key(key)[0] for key in last_sequence_by_server(ended.subtract(before))
+    }
     first, entries, found = row.index + 1, ENTRIES, dict[int, tuple[int, int]]()
     while domains - found.keys() and first > file.first_index:
         first, entries = max(first - entries, file.first_index), 8 * entries
-        found = await _last_of_each(FileWalk(log, file, first=first, end=position))
+        found = await _find_last_gtid_per_domain(FileWalk(log, file, first=first, end=position))
     return Position({**begun, **found})
 
 
-async def _last_of_each(walk: FileWalk) -> dict[int, tuple[int, int]]:
+async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int]]:
     """Return the last GTID of each domain in the walked rows.
 
     The batches are read, because a row's GTID set does not show the order of different servers'
@@ -56,9 +63,9 @@ async def _last_of_each(walk: FileWalk) -> dict[int, tuple[int, int]]:
     """
     newest: dict[int, Row] = {}
     while (row := await walk.next_row()) is not None:
-        newest |= dict.fromkeys(Position.of(gtids_of(row.row.gtids)).last, row)
+        newest |= dict.fromkeys(Position.of(decode_cached_gtid_set(row.row.gtids)).last, row)
     found = {}
     for domain, row in newest.items():
-        runs = (await walk.batch(row)).runs_before(row.row.packets)
+        runs = (await walk.batch(row)).list_name_ranges_before(row.row.packets)
         found[domain] = Position({}).after(runs).last[domain]
     return found

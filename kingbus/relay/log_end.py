@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb import command_pb2
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import gtids_of
+from kingbus.relay.served_rows import decode_cached_gtid_set
 
 
 def last_commit_second(file: FileRow) -> int:
@@ -53,6 +53,6 @@ class LogEnd:
             ordinal=record.file,
             file=record.file_name,
             position=record.position,
-            executed=gtids_of(record.executed),
+            executed=decode_cached_gtid_set(record.executed),
             time=record.time,
         )

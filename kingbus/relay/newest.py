@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from kingbus.binlog.gtid import format_gtid
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_rows import ReadableBinlog
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,7 +19,7 @@ class NewestTransaction:
     gtid: str
 
 
-async def newest_transaction(log: Readable) -> NewestTransaction | None:
+async def newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
     """Find the newest visible transaction, or return None if the log has none. Raises
     PurgedWhileReadingError.
     """

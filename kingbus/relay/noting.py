@@ -17,17 +17,23 @@ from typing import Final, Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.log import get_logger
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Span
 from kingbus.raft.errors import CompactedError, UnavailableError
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.contents import Contents, contents_of
+from kingbus.relay.contents import Contents, summarize_batch_contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ServedState
 from kingbus.relay.spans.layout import Layout
 from kingbus.relay.spans.reading import SpanEntries, SpanReader, SpanRows
-from kingbus.relay.spans.runs import IndexedRow, continues, has_room, join, runs_of
+from kingbus.relay.spans.runs import (
+    IndexedRow,
+    can_span_grow,
+    continues,
+    group_mergeable_rows,
+    join,
+)
 from kingbus.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 
 POLL_SECONDS: Final = 1.0
@@ -35,19 +41,19 @@ STEP_ROWS: Final = 256
 """The background task that summarizes the log handles this many Raft log entries in one step, which
 takes a few milliseconds. Fewer entries wait until more arrive.
 """
-STEP_BYTES: Final = 512 << 10
+SUMMARY_BYTES_PER_STEP: Final = 512 << 10
 """The background task that summarizes the log handles about this many bytes in one step. This
 limits steps with large entries.
 """
-LIVE_PARTS: Final = 4
+BUSY_STEP_SIZE_DIVISOR: Final = 4
 """While new transactions arrive, each step of summarizing the log is this many times smaller,
 because a step takes the interpreter lock from the event loop.
 """
-LIVE_BYTES_MAX: Final = 16 << 20
+SMALL_BACKLOG_BYTES_MAX: Final = 16 << 20
 """If more than this many bytes of log are not yet summarized, the background task takes full-size
 steps even while transactions arrive, which costs less per byte.
 """
-LOADED_BYTES: Final = 32 << 20
+HIGH_LOAD_BYTES_PER_SECOND: Final = 32 << 20
 """The background task stops summarizing the log while the log grows by more than this many bytes
 per second. Entries are large at that rate, and the processor is needed to store them.
 """
@@ -55,7 +61,7 @@ per second. Entries are large at that rate, and the processor is needed to store
 _log = get_logger("replication")
 
 
-class NoteRows(SpanRows, Protocol):
+class SpanSummaryStore(SpanRows, Protocol):
     """The database methods that are needed to store summaries of spans (groups of small Raft log
     entries that are read at once).
     """
@@ -65,7 +71,7 @@ class NoteRows(SpanRows, Protocol):
     ) -> None: ...
 
 
-class NoteEntries(SpanEntries, Protocol):
+class SpanSummaryLog(SpanEntries, Protocol):
     """The Raft log's methods that are needed to read a group of small entries and to encrypt their
     summary.
     """
@@ -105,7 +111,7 @@ class _Progress:
     """
 
 
-class SpanNoter:
+class SpanSummaryBuilder:
     """Groups small Raft log entries into spans and stores a summary (a note) of each, so that
     readers can read or skip a span at once.
 
@@ -117,8 +123,8 @@ class SpanNoter:
         self,
         channels: Mapping[int, ChannelLog],
         *,
-        database: NoteRows,
-        log: NoteEntries,
+        database: SpanSummaryStore,
+        log: SpanSummaryLog,
         may_write: Callable[[], bool],
     ) -> None:
         self._channels = channels
@@ -138,17 +144,20 @@ class SpanNoter:
         self._progress = {}
         pacing = self._channels[0].pacing
         while True:
-            until, backlog = next_beat(POLL_SECONDS), self._backlog()
-            while pacing.growth() < LOADED_BYTES and (began := trio.current_time()) < until:
-                is_live = pacing.growth() > 0 and backlog < LIVE_BYTES_MAX
-                if not (size := await self.step(parts=LIVE_PARTS if is_live else 1)):
+            until, backlog = next_aligned_time(POLL_SECONDS), self._count_backlog_bytes()
+            while (
+                pacing.growth() < HIGH_LOAD_BYTES_PER_SECOND
+                and (began := trio.current_time()) < until
+            ):
+                is_live = pacing.growth() > 0 and backlog < SMALL_BACKLOG_BYTES_MAX
+                if not (size := await self.step(parts=BUSY_STEP_SIZE_DIVISOR if is_live else 1)):
                     break
                 await (pacing.follow if is_live else pacing.rest)(began, size)
-            metrics.UNNOTED_BYTES.set(self._backlog())
+            metrics.UNNOTED_BYTES.set(self._count_backlog_bytes())
             await trio.sleep_until(until)
 
-    def _backlog(self) -> int:
-        return sum(map(_unnoted_bytes, self._progress.values()))
+    def _count_backlog_bytes(self) -> int:
+        return sum(map(_count_unsummarized_bytes, self._progress.values()))
 
     async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
         """Summarize the next Raft log entries of each replication channel that has enough new
@@ -162,10 +171,12 @@ class SpanNoter:
         size = 0
         for number, channel in list(self._channels.items()):
             if channel.state.files and not channel.is_installing and self._may_write():
-                size += await self._step(number, channel, rows_min, parts)
+                size += await self._summarize_channel_rows(number, channel, rows_min, parts)
         return size
 
-    async def _step(self, number: int, channel: ChannelLog, rows_min: int, parts: int) -> int:
+    async def _summarize_channel_rows(
+        self, number: int, channel: ChannelLog, rows_min: int, parts: int
+    ) -> int:
         state = channel.state
         try:
             if number not in self._progress:
@@ -173,9 +184,11 @@ class SpanNoter:
                 self._progress[number] = _progress_from_last_span(state, last)
             progress, visible = self._progress[number], state.visible.index
             _skip_purged_rows(progress)
-            if _is_small_backlog(visible - progress.index, _unnoted_bytes(progress), rows_min):
+            if _is_small_backlog(
+                visible - progress.index, _count_unsummarized_bytes(progress), rows_min
+            ):
                 return 0
-            files = _files_left(progress)[: STEP_ROWS + 1]
+            files = _list_unsummarized_files(progress)[: STEP_ROWS + 1]
             crc = {file.ordinal: file.start.checksum_algorithm for file in files}
             drafts = await channel.in_thread(
                 partial(self._build_drafts, number, progress, visible, crc, parts)
@@ -185,7 +198,7 @@ class SpanNoter:
         except FatalStorageError:
             raise
         except StorageError as error:
-            self._report(error)
+            self._log_read_error_once(error)
             return 0
         if not drafts:
             return 0
@@ -195,7 +208,11 @@ class SpanNoter:
             size -= progress.newest.row.bytes
         # Count no backlog after a step that was not full, because any remaining bytes may belong to
         # the last entry, which cannot be summarized yet.
-        left = _unnoted_bytes(progress) - size if size >= STEP_BYTES // parts else 0
+        left = (
+            _count_unsummarized_bytes(progress) - size
+            if size >= SUMMARY_BYTES_PER_STEP // parts
+            else 0
+        )
         is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encode_notes, due)) if due else []
@@ -223,18 +240,18 @@ class SpanNoter:
         """
         rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
         sizes = list(accumulate([row.bytes for _, row in rows]))
-        count = bisect_left(sizes, STEP_BYTES // parts) + 1
+        count = bisect_left(sizes, SUMMARY_BYTES_PER_STEP // parts) + 1
         rows = [each for each in rows[: count + 1] if each[0] <= visible]
         rows_after = dict(zip((index for index, _ in rows), rows[1:], strict=False))
         drafts = [] if progress.newest is None else [progress.newest]
         after, size = progress.index, 0
-        for run, is_small in runs_of(rows):
+        for run, is_small in group_mergeable_rows(rows):
             if run[0][1].file not in crc:
                 break
             has_checksums = bool(crc[run[0][1].file])
             try:
                 if is_small:
-                    drafts[-1:] = self._with_run(drafts[-1:], after, run, has_checksums)
+                    drafts[-1:] = self._add_rows_to_span(drafts[-1:], after, run, has_checksums)
                 else:
                     drafts.append(
                         self._draft_for_single_row(
@@ -244,7 +261,7 @@ class SpanNoter:
             except CorruptRecordError as error:
                 # Record the damaged entries as a group without a list of tables. Readers that need
                 # the entries will find the damage themselves, and other readers can skip them.
-                self._report(error)
+                self._log_read_error_once(error)
                 row = join([each for _, each in run]) if is_small else run[0][1]
                 drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
             after, size = run[-1][0], size + sum([row.bytes for _, row in run])
@@ -262,10 +279,10 @@ class SpanNoter:
             last=index,
             row=row,
             is_whole=not (row.begins_in_transaction or following[1].begins_in_transaction),
-            contents=contents_of(batch, row.packets, has_checksums=has_checksums),
+            contents=summarize_batch_contents(batch, row.packets, has_checksums=has_checksums),
         )
 
-    def _with_run(
+    def _add_rows_to_span(
         self, newest: list[_SpanDraft], after: int, run: Sequence[IndexedRow], has_checksums: bool
     ) -> list[_SpanDraft]:
         """Add consecutive small Raft log entries to the newest span (a group that is read at once)
@@ -276,15 +293,18 @@ class SpanNoter:
         indexes, rows = zip(*run, strict=True)
         layout, packets = self._reader.join(indexes)
         batch, first = layout.batch(packets), indexes[0]
-        contents = contents_of(batch, batch.count, has_checksums=has_checksums)
+        contents = summarize_batch_contents(batch, batch.count, has_checksums=has_checksums)
         for before in newest:
             if before.layout is None or before.contents is None:
                 break
-            if has_room(before.row.bytes, before.first, indexes[-1]) and continues(
+            if can_span_grow(before.row.bytes, before.first, indexes[-1]) and continues(
                 before.row, rows[0]
             ):
                 newest, after, first = [], before.after, before.first
-                rows, layout = (before.row, *rows), before.layout.followed_by(layout, packets)
+                rows, layout = (
+                    (before.row, *rows),
+                    before.layout.concatenate_layout(layout, packets),
+                )
                 contents = before.contents.union(contents)
         draft = _SpanDraft(
             after=after,
@@ -316,7 +336,7 @@ class SpanNoter:
             notes.append((note, b"" if layout is None else layout.encode()))
         return notes
 
-    def _report(self, error: StorageError) -> None:
+    def _log_read_error_once(self, error: StorageError) -> None:
         if error.explain() != self._failure:
             self._failure = error.explain()
             _log.error("part of the log cannot be read for its notes", error=self._failure)
@@ -326,7 +346,7 @@ def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
     """Return whether so few Raft log entries and bytes are waiting to be summarized that the work
     can wait until more arrive.
     """
-    return rows <= rows_min and size < STEP_BYTES
+    return rows <= rows_min and size < SUMMARY_BYTES_PER_STEP
 
 
 def _progress_from_last_span(state: ServedState, last: Span | None) -> _Progress:
@@ -348,15 +368,15 @@ def _skip_purged_rows(progress: _Progress) -> None:
         progress.newest, progress.stored_last = None, 0
 
 
-def _files_left(progress: _Progress) -> Sequence[FileRow]:
+def _list_unsummarized_files(progress: _Progress) -> Sequence[FileRow]:
     files = progress.state.files
     return files[max(progress.place[0] - files[0].ordinal, 0) :] if files else []
 
 
-def _unnoted_bytes(progress: _Progress) -> int:
+def _count_unsummarized_bytes(progress: _Progress) -> int:
     ordinal, position = progress.place
     size = 0
-    for file in _files_left(progress):
+    for file in _list_unsummarized_files(progress):
         start = position if file.ordinal == ordinal else 0
         gaps = sum(gap.end - gap.start for gap in file.gaps if gap.start >= start)
         size += file.end_position - start - gaps

@@ -13,40 +13,40 @@ from typing import Final
 
 import trio
 
-QUIET_SECONDS: Final = 1.0
+THROTTLE_RELEASE_SECONDS: Final = 1.0
 """After this long without a new entry, readers are no longer slowed down."""
 PAUSE_TO_WORK_RATIO: Final = 3
 """When readers are throttled in favour of commits, each pause lasts this many times as long as the
 work before it.
 """
-REST_SECONDS_MAX: Final = 0.1
+PAUSE_SECONDS_MAX: Final = 0.1
 LOOP_SECONDS_PER_BYTE: Final = 1e-9
 """The estimated time per byte that a reader spends on the event loop, numbering and sending
 packets. This time is not measured.
 """
-SPEED_MIN: Final = 2
-CREDIT_BYTES_MAX: Final = 16 << 20
+READER_SPEED_RATIO_MIN: Final = 2
+READ_CREDIT_BYTES_MAX: Final = 16 << 20
 """A throttled reader earns the right to read without waiting as the log grows, and can save up at
 most this many bytes.
 """
-BACKGROUND_SPEED_MIN: Final = 4
+BACKGROUND_SPEED_RATIO_MIN: Final = 4
 """Pauses never slow background work to less than this many times the rate at which the log
 grows.
 """
-FOLLOWING_SPEED: Final = 1.25
+CAUGHT_UP_SPEED_RATIO: Final = 1.25
 """Background work that has caught up with the log is paced to run at least this many times as fast
 as the log grows.
 """
-GROWTH_SECONDS: Final = 0.25
+GROWTH_RATE_WINDOW_SECONDS: Final = 0.25
 """The log's growth rate is measured over at least this interval."""
 
 
-def rest_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
+def compute_pause_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
     """Return the pause after `worked` seconds spent on `size` bytes, while the log grows by
     `growth` bytes a second.
     """
-    spare = size / (BACKGROUND_SPEED_MIN * growth) - worked if growth else math.inf
-    return max(min(PAUSE_TO_WORK_RATIO * worked, REST_SECONDS_MAX, spare), 0)
+    spare = size / (BACKGROUND_SPEED_RATIO_MIN * growth) - worked if growth else math.inf
+    return max(min(PAUSE_TO_WORK_RATIO * worked, PAUSE_SECONDS_MAX, spare), 0)
 
 
 class Pacing:
@@ -68,7 +68,7 @@ class Pacing:
     def growth(self) -> float:
         """Return the log's recent growth rate, in applied bytes per second."""
         now, (then, applied) = trio.current_time(), self._measured
-        if now - then >= GROWTH_SECONDS:
+        if now - then >= GROWTH_RATE_WINDOW_SECONDS:
             self._growth = (self.applied_bytes - applied) / (now - then)
             self._measured = now, self.applied_bytes
         return self._growth
@@ -78,39 +78,43 @@ class Pacing:
         the log is growing.
         """
         if growth := self.growth():
-            await trio.sleep(rest_seconds(trio.current_time() - began, size=size, growth=growth))
+            await trio.sleep(
+                compute_pause_seconds(trio.current_time() - began, size=size, growth=growth)
+            )
 
     async def follow(self, began: float, size: int) -> None:
         """Pause after a step of background work at the end of the log, so that its steps are spread
         evenly.
         """
         if growth := self.growth():
-            await trio.sleep_until(began + min(size / (FOLLOWING_SPEED * growth), REST_SECONDS_MAX))
+            await trio.sleep_until(
+                began + min(size / (CAUGHT_UP_SPEED_RATIO * growth), PAUSE_SECONDS_MAX)
+            )
 
-    def reader(self, *, free_bytes: int = 0) -> "Pace":
+    def reader(self, *, free_bytes: int = 0) -> "ReaderThrottle":
         """Create the pacing state of a new reader, which may read its first `free_bytes` without
         waiting.
         """
-        return Pace(self, free_bytes)
+        return ReaderThrottle(self, free_bytes)
 
-    def worked(self, seconds: float) -> None:
+    def record_reader_work(self, seconds: float) -> None:
         """Record that a reader has worked for `seconds`, which delays the next reader."""
         now = trio.current_time()
         self._next_at = min(
-            max(now, self._next_at) + PAUSE_TO_WORK_RATIO * seconds, now + REST_SECONDS_MAX
+            max(now, self._next_at) + PAUSE_TO_WORK_RATIO * seconds, now + PAUSE_SECONDS_MAX
         )
 
     async def turn(self, size: int) -> None:
         """Wait in the queue of readers until this reader may read `size` bytes."""
         async with self._turns:
-            latest = trio.current_time() + REST_SECONDS_MAX
+            latest = trio.current_time() + PAUSE_SECONDS_MAX
             await trio.sleep_until(self._next_at)
             # The previous read may have extended the pause.
             await trio.sleep_until(min(self._next_at, latest))
-            self.worked(size * LOOP_SECONDS_PER_BYTE)
+            self.record_reader_work(size * LOOP_SECONDS_PER_BYTE)
 
 
-class Pace:
+class ReaderThrottle:
     """One reader's credit of bytes that it may read without waiting; see `Pacing`."""
 
     def __init__(self, pacing: Pacing, free_bytes: int) -> None:
@@ -119,14 +123,14 @@ class Pace:
         self._applied_bytes = pacing.applied_bytes
         self._quiet_at = -math.inf
 
-    async def give_way(self, size: int) -> None:
+    async def yield_to_commits(self, size: int) -> None:
         """Pause this reader before it reads `size` bytes, if it has used up its allowance and
         semi-sync commits are arriving.
 
         Call this before each read, so that a reader with a backlog does not slow down the source's
         commits.
         """
-        self._add_credit(CREDIT_BYTES_MAX)
+        self._add_credit(READ_CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size
         elif trio.current_time() < self._quiet_at and self._pacing.are_commits_waiting():
@@ -139,5 +143,10 @@ class Pace:
         """
         applied = self._pacing.applied_bytes
         if grown := applied - self._applied_bytes:
-            self._applied_bytes, self._quiet_at = applied, trio.current_time() + QUIET_SECONDS
-            self._credit = max(self._credit, min(self._credit + SPEED_MIN * grown, credit_max))
+            self._applied_bytes, self._quiet_at = (
+                applied,
+                trio.current_time() + THROTTLE_RELEASE_SECONDS,
+            )
+            self._credit = max(
+                self._credit, min(self._credit + READER_SPEED_RATIO_MIN * grown, credit_max)
+            )

@@ -84,7 +84,7 @@ class PendingWrite:
         self.checkpoint_due |= other.checkpoint_due
         self.removed = other.removed or self.removed
 
-    def to_write(
+    def build_state_write(
         self,
         channel: int,
         *,

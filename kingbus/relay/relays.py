@@ -22,7 +22,7 @@ from typing import Final, Protocol
 import trio
 
 from kingbus.broadcast import Broadcast
-from kingbus.errors import REPLACE_MEMBER, KingbusError
+from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.log import get_logger
 from kingbus.node.machine import AppliedBatch, Runner
 from kingbus.pb.command_pb2 import Channel, Command
@@ -36,13 +36,13 @@ from kingbus.relay.served_rows import (
     SHARED_BYTES,
     SharedBatches,
 )
-from kingbus.state.batches import pack_closed
+from kingbus.state.batches import compress_closed_file_gtids
 from kingbus.state.changes import ALREADY_APPLIED
-from kingbus.state.command import MalformedCommandError, channel_of, decode, decode_steady
+from kingbus.state.command import MalformedCommandError, decode, decode_steady, get_command_channel
 from kingbus.state.packed_sets import PACKED_FROM_BYTES
 from kingbus.state.records import CHANNELS_VERSION
 from kingbus.state.relay_state import RelayState
-from kingbus.state.steady_batches import SteadyBatch, apply_batch_steady
+from kingbus.state.steady_batches import SteadyBatch, try_apply_batch_fast
 from kingbus.storage.state_store import StateWrite
 
 CHECKPOINT_BYTES: Final = 64 << 20
@@ -53,14 +53,14 @@ CHECKPOINT_ENTRIES: Final = 8192
 """The relay state is saved (a checkpoint) at the latest after this many Raft log entries. Applying
 a small entry again after a restart takes about 0.1 ms.
 """
-REPLAY_BYTES: Final = 4 << 20
+REPLAY_READ_BYTES: Final = 4 << 20
 """The size of one read while a restart applies the entries after the last checkpoint."""
 
-USER_WEIGHT: Final = 600
+COST_BYTES_PER_USER: Final = 600
 """Each user adds this many bytes to the estimated cost of applying a Raft log entry that begins a
-binlog file; see `weigh`.
+binlog file; see `estimate_apply_cost`.
 """
-INTERVAL_WEIGHT: Final = 64
+COST_BYTES_PER_GTID_INTERVAL: Final = 64
 """Each interval of the executed GTID set adds this many bytes to the estimated cost of applying a
 Raft log entry that begins a binlog file. An interval has 16 bytes and is handled four times.
 """
@@ -68,11 +68,11 @@ HEAVY_INTERVALS: Final = PACKED_FROM_BYTES // 16
 """With this many intervals in the executed GTID set, the work for a new binlog file is spread over
 several iterations of the event loop.
 """
-WEIGHED_FROM_BYTES: Final = 256 << 10
-DIGESTS_MAX: Final = 64
+FILE_START_COST_BYTES_MIN: Final = 256 << 10
+CACHED_STATE_HASHES_MAX: Final = 64
 """The maximum number of requested state hashes that are kept. Some may never be fetched."""
 
-CONFIGURATION: Final = frozenset(
+CONFIGURATION_COMMAND_KINDS: Final = frozenset(
     {
         "channel",
         "channel_removal",
@@ -97,7 +97,7 @@ _log = get_logger("replication")
 class RelayLoadError(KingbusError):
     """The database and the log of this node do not fit together."""
 
-    hint = REPLACE_MEMBER
+    hint = REPLACE_MEMBER_ADVICE
 
 
 class Database(BatchRows, Protocol):
@@ -199,7 +199,7 @@ class Relays:
         relays._applied = at
         if record is not None and record.version >= CHANNELS_VERSION:
             relays._load_channels()
-        relays._replay(applied)
+        relays._replay_after_checkpoint(applied)
         return relays
 
     def _load_channels(self) -> None:
@@ -238,7 +238,7 @@ class Relays:
         """The logs of the named channels, in the order in which they were added."""
         return {name: self.channels[number] for name, number in self.state.channels.items()}
 
-    def _replay(self, applied: int) -> None:
+    def _replay_after_checkpoint(self, applied: int) -> None:
         while self._applied < applied:
             first = self._applied + 1
             if first < self._log.first_index():
@@ -246,7 +246,7 @@ class Relays:
                     f"the checkpoint in {self._state_store.path} is older than the log: it needs "
                     f"entry {first}, and the log begins at index {self._log.first_index()}"
                 )
-            entries = self._log.read(first, applied + 1, REPLAY_BYTES)
+            entries = self._log.read(first, applied + 1, REPLAY_READ_BYTES)
             if not entries:
                 raise RelayLoadError(f"the log lacks entry {first}")
             for entry in entries:
@@ -263,7 +263,7 @@ class Relays:
         may have many such entries.
         """
         decoded = _decode_entry(entry)
-        number = channel_of(decoded[0]) if decoded is not None else 0
+        number = get_command_channel(decoded[0]) if decoded is not None else 0
         channel = self.channels.get(number)
         return (self.default, None) if channel is None else (channel, decoded)
 
@@ -300,7 +300,7 @@ class Relays:
             part = run.of(channel.state.channel)
             removes = decoded is not None and decoded[0].HasField("channel_removal")
             holds = bool(run.applied) if removes else part.holds
-            if holds and decoded is not None and _may_delete(channel.state, decoded[0]):
+            if holds and decoded is not None and _may_delete_rows(channel.state, decoded[0]):
                 # Start a new write for this entry, because a write deletes before it puts. A crash
                 # may leave only the first of the two writes, so the first must be complete by
                 # itself.
@@ -349,7 +349,7 @@ class Relays:
         if number not in self.channels:
             return False
         channel = self.channels[number]
-        batch = apply_batch_steady(channel.state, index, meta, packets)
+        batch = try_apply_batch_fast(channel.state, index, meta, packets)
         if batch is None:
             return False
         self._applied = index
@@ -359,7 +359,7 @@ class Relays:
             self._unsaved.add(number)
             self.default.state.skip(index)
         self._state_store.defer(number, index, entry.term, batch.row)
-        channel.remember_steady(entry, batch)
+        channel.cache_single_batch(entry, batch)
         self._unserved[channel] = batch
         return True
 
@@ -388,7 +388,7 @@ class Relays:
                 return True
         return False
 
-    def weigh(self, entry: Entry) -> int:
+    def estimate_apply_cost(self, entry: Entry) -> int:
         """Estimate the cost of applying an entry, as a number of bytes to process.
 
         The cost is usually the entry's size. An entry that begins a binlog file costs more if the
@@ -399,10 +399,10 @@ class Relays:
         files = sum(state.names_used.count for state in states)
         if files != self._start_bytes[0]:
             intervals = max(state.executed.interval_count for state in states)
-            lists = len(self.state.users) * USER_WEIGHT
-            self._start_bytes = files, intervals * INTERVAL_WEIGHT + lists
+            lists = len(self.state.users) * COST_BYTES_PER_USER
+            self._start_bytes = files, intervals * COST_BYTES_PER_GTID_INTERVAL + lists
         size, more = len(entry.data), self._start_bytes[1]
-        if more < WEIGHED_FROM_BYTES or (decoded := _decode_entry(entry)) is None:
+        if more < FILE_START_COST_BYTES_MIN or (decoded := _decode_entry(entry)) is None:
             return size
         return size + more * decoded[0].event_batch.HasField("file_start")
 
@@ -430,7 +430,7 @@ class Relays:
         if self._applied == index:
             return self.digest()
         if self._applied < index and index not in self._digests:
-            if len(self._digests) >= DIGESTS_MAX:
+            if len(self._digests) >= CACHED_STATE_HASHES_MAX:
                 del self._digests[next(iter(self._digests))]
             self._digests[index] = ""
         while self._applied < index:
@@ -455,11 +455,11 @@ class Relays:
         checkpoint = None
         others: dict[int, StateRecord] = {}
         parts = (run, *run.others.values())
-        starts_heavy = self._postpone_packing(run)
+        starts_heavy = self._postpone_gtid_compression(run)
         if any(part.wants_checkpoint for part in parts) or (
             self._is_checkpoint_due(parts) and not starts_heavy
         ):
-            checkpoint, others = self._checkpoints()
+            checkpoint, others = self._build_checkpoints()
         elif self._is_checkpoint_due(parts):
             self._bytes_since_checkpoint = self._entries_since_checkpoint = 0
             self._postponed.append(partial(self._write_checkpoint, run.term))
@@ -468,9 +468,11 @@ class Relays:
         for number in sorted(run.others.keys() | others.keys()):
             part = run.of(number)
             part.applied = run.applied
-            writes.append(part.to_write(number, checkpoint=others.get(number)))
+            writes.append(part.build_state_write(number, checkpoint=others.get(number)))
         self._state_store.write(
-            run.to_write(0, checkpoint=checkpoint, members=members.get(known), others=writes)
+            run.build_state_write(
+                0, checkpoint=checkpoint, members=members.get(known), others=writes
+            )
         )
         self.default.remember(run)
         for number, part in run.others.items():
@@ -483,7 +485,7 @@ class Relays:
             or self._entries_since_checkpoint >= CHECKPOINT_ENTRIES
         )
 
-    def _postpone_packing(self, run: PendingWrite) -> bool:
+    def _postpone_gtid_compression(self, run: PendingWrite) -> bool:
         """Schedule the compression of closed files' large GTID sets, and return whether there are
         any.
 
@@ -495,7 +497,7 @@ class Relays:
             for state in (self.channels[each].state for each in (0, *run.others))
             if run.of(state.channel).files and state.executed.interval_count >= HEAVY_INTERVALS
         ]
-        self._postponed.extend(partial(pack_closed, state) for state in heavy)
+        self._postponed.extend(partial(compress_closed_file_gtids, state) for state in heavy)
         return bool(heavy)
 
     @property
@@ -511,7 +513,7 @@ class Relays:
             self._postponed.popleft()()
 
     def _write_checkpoint(self, term: int) -> None:
-        checkpoint, others = self._checkpoints()
+        checkpoint, others = self._build_checkpoints()
         self._state_store.write(
             StateWrite(
                 applied=self._applied,
@@ -524,7 +526,7 @@ class Relays:
             )
         )
 
-    def _checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
+    def _build_checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
         """Serialize the state of the default replication channel, and of each named channel that
         has changed since it was last saved.
         """
@@ -544,7 +546,7 @@ class Relays:
 
     # -- installing a snapshot --------------------------------------------------------------
 
-    def begin_install(self) -> None:
+    def begin_snapshot_install(self) -> None:
         """Cancel the readers of all channels, because a snapshot is about to replace this node's
         data. Reads fail until `install` is called.
         """
@@ -565,7 +567,7 @@ class Relays:
         for number in self.channels.keys() - left:
             self._remove_channel(Channel(number=number, name=names.get(number, "")))
         shared = SharedBatches(SHARED_BYTES)
-        self.default.begin_again(state, shared)
+        self.default.resume_after_snapshot(state, shared)
         self._applied = applied or state.index
         self._is_installing = False
         self._postponed.clear()
@@ -573,11 +575,11 @@ class Relays:
         for other in others:
             if other.channel not in self.channels:
                 self.channels[other.channel] = self.default.beside(other)
-            self.channels[other.channel].begin_again(other, shared)
+            self.channels[other.channel].resume_after_snapshot(other, shared)
         self._create_missing_channels()
 
 
-def _may_delete(state: RelayState, command: Command) -> bool:
+def _may_delete_rows(state: RelayState, command: Command) -> bool:
     """Return whether applying the command may delete database rows.
 
     A batch of binlog events does so only after an operator has accepted a GTID gap.
@@ -604,7 +606,7 @@ def _apply_entry(
     if changes.batch_row is not None:
         run.batches[entry.index] = ServedBatch.of(entry.data, command.event_batch, packets)
     elif changes.accepted:
-        run.configures = command.WhichOneof("kind") in CONFIGURATION
+        run.configures = command.WhichOneof("kind") in CONFIGURATION_COMMAND_KINDS
 
 
 def _decode_entry(entry: Entry) -> tuple[Command, memoryview] | None:

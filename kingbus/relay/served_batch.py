@@ -15,13 +15,13 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.gtid import GtidSet, SkippedGtids
-from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT
-from kingbus.binlog.semi_sync import MARK, MARK_BYTES
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
+from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
 from kingbus.pb.command_pb2 import EventBatch
-from kingbus.state.batch_rows import Run, gtids_of
-from kingbus.state.command import LENGTH_BYTES, decode
+from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
+from kingbus.state.command import LENGTH_PREFIX_BYTES, decode
 
-PACKET_HEADER: Final = 4
+PACKET_HEADER_BYTES: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
 
 Span = tuple[int, int, bool]
@@ -30,7 +30,7 @@ sent.
 """
 
 
-class Receipts(NamedTuple):
+class TransactionReceiveTimes(NamedTuple):
     """For each transaction of a batch, the time at which the relay received it, and the batch's
     `caught_up_time` (see `EventBatch`).
     """
@@ -49,12 +49,12 @@ class ServedBatch:
         batch.
         """
         self.data = data
-        self.size = len(data) + int.from_bytes(data[:LENGTH_BYTES], "little")
+        self.size = len(data) + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
         """The batch's size in memory after parsing. The first batch of a binlog file may have large
         metadata.
         """
         self._parts: tuple[EventBatch, memoryview] | None = None
-        self.make_receipts: Callable[[], Receipts] | None = None
+        self.make_receipts: Callable[[], TransactionReceiveTimes] | None = None
 
     @classmethod
     def of(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> "ServedBatch":
@@ -64,7 +64,7 @@ class ServedBatch:
 
     @classmethod
     def joined(
-        cls, meta: EventBatch, packets: bytes, receipts: Callable[[], Receipts]
+        cls, meta: EventBatch, packets: bytes, receipts: Callable[[], TransactionReceiveTimes]
     ) -> "ServedBatch":
         """Create one batch from the joined metadata and packets of several entries."""
         batch = cls.of(b"", meta, memoryview(packets))
@@ -72,7 +72,7 @@ class ServedBatch:
         batch.make_receipts = receipts
         return batch
 
-    def _decoded(self) -> tuple[EventBatch, memoryview]:
+    def _decode_entry_once(self) -> tuple[EventBatch, memoryview]:
         if self._parts is None:
             command, packets = decode(self.data)
             assert command.WhichOneof("kind") == "event_batch", "only batches have a row"
@@ -81,11 +81,11 @@ class ServedBatch:
 
     @cached_property
     def meta(self) -> EventBatch:
-        return self._decoded()[0]
+        return self._decode_entry_once()[0]
 
     @cached_property
     def packets(self) -> memoryview:
-        return self._decoded()[1]
+        return self._decode_entry_once()[1]
 
     @cached_property
     def offsets(self) -> Numbers:
@@ -100,13 +100,13 @@ class ServedBatch:
         return len(self.meta.packet_offsets) // 4
 
     @cached_property
-    def _continues(self) -> npt.NDArray[np.bool_]:
+    def _continuation_mask(self) -> npt.NDArray[np.bool_]:
         """For each MySQL packet of the batch, whether it continues a large binlog event from the
         previous packet.
         """
         continues = np.empty(self.count, dtype=np.bool_)
         continues[0] = self.meta.begins_in_event
-        lengths = np.diff(self.offsets) - PACKET_HEADER
+        lengths = np.diff(self.offsets) - PACKET_HEADER_BYTES
         continues[1:] = lengths[:-1] == PACKET_PAYLOAD_MAX
         return continues
 
@@ -114,14 +114,17 @@ class ServedBatch:
         """Return whether a packet holds a whole event and has space for the two bytes of a
         semi-sync header.
         """
-        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
-        return not self._continues[packet] and length + MARK_BYTES < PACKET_PAYLOAD_MAX
+        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
+        return (
+            not self._continuation_mask[packet]
+            and length + SEMI_SYNC_HEADER_BYTES < PACKET_PAYLOAD_MAX
+        )
 
     def event_continues_after(self, packet: int) -> bool:
         """Return whether a packet's event continues in the next packet, in this batch or the
         next.
         """
-        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
+        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
         return length == PACKET_PAYLOAD_MAX
 
     def next_event_packet(self, packet: int) -> int:
@@ -136,7 +139,7 @@ class ServedBatch:
         """For each packet, whether it begins an event. In such a packet, a zero byte precedes the
         event.
         """
-        return ~self._continues
+        return ~self._continuation_mask
 
     @cached_property
     def _positions(self) -> Numbers:
@@ -144,12 +147,12 @@ class ServedBatch:
 
         Counted backwards from the end, because the start of a continued event is not stored.
         """
-        event_bytes = np.diff(self.offsets) - PACKET_HEADER - ~self._continues
+        event_bytes = np.diff(self.offsets) - PACKET_HEADER_BYTES - ~self._continuation_mask
         whole = np.cumsum(event_bytes[::-1])[::-1]
         end = self.meta.end_position
         if self.meta.ends_in_event:
             # The end position does not include an event that continues in the next batch.
-            begins = np.flatnonzero(~self._continues)
+            begins = np.flatnonzero(~self._continuation_mask)
             end += int(whole[begins[-1]]) if len(begins) else 0
         return np.asarray(end - whole, dtype=np.int64)
 
@@ -163,35 +166,35 @@ class ServedBatch:
         """Return whether this packet continues an event, without examining all packets."""
         if packet == 0:
             return self.meta.begins_in_event
-        length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER
+        length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER_BYTES
         return length == PACKET_PAYLOAD_MAX
 
     def position_of(self, packet: int) -> int:
         """Return the binlog position of the event that begins with this packet."""
-        assert not self._continues[packet]
+        assert not self._continuation_mask[packet]
         return int(self._positions[packet])
 
     @property
-    def first_byte(self) -> int:
+    def first_byte_position(self) -> int:
         """The position in the file of the batch's first byte, even in the middle of an event.
 
         An event must begin in the batch: otherwise the position is unknown.
         """
-        assert not self._continues.all()
+        assert not self._continuation_mask.all()
         return int(self._positions[0])
 
-    def packet_at(self, position: int) -> int | None:
+    def find_packet_at_position(self, position: int) -> int | None:
         """Return the number of the packet that begins the event at this binlog position, or
         None.
         """
-        found = np.flatnonzero((self._positions == position) & ~self._continues)
+        found = np.flatnonzero((self._positions == position) & ~self._continuation_mask)
         return int(found[0]) if len(found) else None
 
     def event(self, packet: int) -> memoryview:
         """Return the bytes of the event in a packet, which must contain the whole event."""
         start, end = int(self.offsets[packet]), int(self.offsets[packet + 1])
         assert not self._continues_event(packet) and end - start < PACKET_PAYLOAD_MAX
-        return self.packets[start + PACKET_HEADER + 1 : end]
+        return self.packets[start + PACKET_HEADER_BYTES + 1 : end]
 
     def event_type(self, packet: int) -> int:
         """Return the type of the event that begins with this packet, or -1 if the packet continues
@@ -199,14 +202,14 @@ class ServedBatch:
         """
         if self._continues_event(packet):
             return -1
-        at = int(self.offsets[packet]) + PACKET_HEADER + 1 + EVENT_TYPE_AT
+        at = int(self.offsets[packet]) + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET
         return self.packets[at]
 
     @cached_property
     def event_types(self) -> npt.NDArray[np.uint8]:
         """The type of the event that begins with each packet; meaningless for continuations."""
         places = np.minimum(
-            self.offsets[:-1] + PACKET_HEADER + 1 + EVENT_TYPE_AT, len(self.packets) - 1
+            self.offsets[:-1] + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET, len(self.packets) - 1
         )
         return np.frombuffer(self.packets, np.uint8)[places]
 
@@ -218,13 +221,15 @@ class ServedBatch:
         return np.frombuffer(self.meta.transaction_packets, "<u4").astype(np.int64)
 
     @cached_property
-    def receipts(self) -> Receipts:
+    def receipts(self) -> TransactionReceiveTimes:
         if self.make_receipts is not None:
             return self.make_receipts()
         count, meta = len(self.transaction_packets), self.meta
-        return Receipts(np.full(count, meta.received_time), np.full(count, meta.caught_up_time))
+        return TransactionReceiveTimes(
+            np.full(count, meta.received_time), np.full(count, meta.caught_up_time)
+        )
 
-    def numbers_at(self, places: Numbers, size: int) -> Numbers:
+    def read_integers_at(self, places: Numbers, size: int) -> Numbers:
         """Read a little-endian integer of `size` bytes, at most seven, at each offset in
         `places`.
         """
@@ -262,7 +267,7 @@ class ServedBatch:
             left -= count
         raise AssertionError("each transaction has a GTID run")
 
-    def runs_before(self, packet: int) -> list[Run]:
+    def list_name_ranges_before(self, packet: int) -> list[GtidRange]:
         """List the GTID runs of the transactions that begin before this packet, in log order."""
         runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
         for run in self.meta.gtid_runs:
@@ -274,7 +279,7 @@ class ServedBatch:
 
     def gtids_before(self, packet: int) -> GtidSet:
         """Return the GTID set of the transactions that begin before this packet."""
-        return gtids_of(self.runs_before(packet))
+        return gtid_set_from_ranges(self.list_name_ranges_before(packet))
 
     def cut(self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool) -> list[Span]:
         """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as
@@ -320,10 +325,10 @@ def event_bytes(
 
     If `only` is given, it selects the packets to include.
     """
-    return bytes(events_of(batch, slice(0, packets), only=only))
+    return bytes(extract_event_bytes(batch, slice(0, packets), only=only))
 
 
-def events_of(
+def extract_event_bytes(
     batch: ServedBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
 ) -> memoryview:
     """Return the events in a range of packets, without packet headers. `only` selects the packets
@@ -333,9 +338,9 @@ def events_of(
     raw = np.frombuffer(batch.packets, np.uint8)[offsets[0] : offsets[-1]]
     keep = np.ones(len(raw), np.bool_) if only is None else only.repeat(np.diff(offsets))
     starts = offsets[:-1] - offsets[0]
-    for at in range(PACKET_HEADER):
+    for at in range(PACKET_HEADER_BYTES):
         keep[starts + at] = False
-    keep[starts[batch.begins_event[packets]] + PACKET_HEADER] = False
+    keep[starts[batch.begins_event[packets]] + PACKET_HEADER_BYTES] = False
     return raw[keep].data
 
 
@@ -343,7 +348,9 @@ def event_ends(batch: ServedBatch, packets: int) -> Numbers:
     """Return the cumulative number of event bytes at the end of each of the first `packets`
     packets.
     """
-    sizes = np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER - batch.begins_event[:packets]
+    sizes = (
+        np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER_BYTES - batch.begins_event[:packets]
+    )
     return np.asarray(sizes.cumsum(), np.int64)
 
 
@@ -358,22 +365,24 @@ def marked(
     bytes.
     """
     offsets, count = bounds - bounds[0], len(bounds) - 1
-    starts = offsets[:-1] + MARK_BYTES * np.arange(count)
-    marks = starts + PACKET_HEADER + 1
-    out = np.empty(int(offsets[-1]) + MARK_BYTES * count, dtype=np.uint8)
+    starts = offsets[:-1] + SEMI_SYNC_HEADER_BYTES * np.arange(count)
+    marks = starts + PACKET_HEADER_BYTES + 1
+    out = np.empty(int(offsets[-1]) + SEMI_SYNC_HEADER_BYTES * count, dtype=np.uint8)
     stored = np.ones(len(out), dtype=np.bool_)
     stored[marks] = stored[marks + 1] = False
     out[stored] = np.frombuffer(packets, np.uint8)[bounds[0] : bounds[-1]]
-    out[marks], out[marks + 1] = MARK, 0
+    out[marks], out[marks + 1] = SEMI_SYNC_MAGIC, 0
     out[marks[-1] + 1] = ask
-    lengths = np.diff(offsets) - PACKET_HEADER + MARK_BYTES
+    lengths = np.diff(offsets) - PACKET_HEADER_BYTES + SEMI_SYNC_HEADER_BYTES
     for place in range(3):
         out[starts + place] = (lengths >> (8 * place)) & 0xFF
     out[starts + 3] = (sequence + np.arange(count)) & 0xFF
     return out
 
 
-def renumbered(batch: ServedBatch, first: int, last: int, sequence: int) -> npt.NDArray[np.uint8]:
+def renumber_packets(
+    batch: ServedBatch, first: int, last: int, sequence: int
+) -> npt.NDArray[np.uint8]:
     """Return a copy of the packets from `first` to `last` - 1, with sequence ids from `sequence`
     on.
     """
@@ -396,11 +405,11 @@ class LargeSemiSyncEvent:
         """Start an event, given the `payload` of its first stored packet, including the initial
         zero byte.
         """
-        size_at = 1 + EVENT_SIZE_AT
+        size_at = 1 + EVENT_SIZE_OFFSET
         size = int.from_bytes(payload[size_at : size_at + 4], "little")
         self.is_done = False
-        self._left = 1 + MARK_BYTES + size
-        self._part = bytearray(PACKET_HEADER) + bytes((0, MARK, 0))
+        self._left = 1 + SEMI_SYNC_HEADER_BYTES + size
+        self._part = bytearray(PACKET_HEADER_BYTES) + bytes((0, SEMI_SYNC_MAGIC, 0))
 
     def take(self, payload: memoryview) -> Iterator[bytearray]:
         """Add a stored packet's payload, and yield the packets that it completes, without sequence
@@ -408,14 +417,14 @@ class LargeSemiSyncEvent:
         """
         while not self.is_done:
             length = min(PACKET_PAYLOAD_MAX, self._left)
-            now = payload[: length + PACKET_HEADER - len(self._part)]
+            now = payload[: length + PACKET_HEADER_BYTES - len(self._part)]
             self._part += now
             payload = payload[len(now) :]
-            if len(self._part) < length + PACKET_HEADER:
+            if len(self._part) < length + PACKET_HEADER_BYTES:
                 return
             self._part[:3] = length.to_bytes(3, "little")
             self._left -= length
             # Another packet always follows a full packet.
             self.is_done = length < PACKET_PAYLOAD_MAX
-            part, self._part = self._part, bytearray(PACKET_HEADER)
+            part, self._part = self._part, bytearray(PACKET_HEADER_BYTES)
             yield part

@@ -25,7 +25,7 @@ from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.state.batch_rows import clear_sendfile_fields
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.rising_names import RisingNames
+from kingbus.state.rising_names import MonotonicFileNames
 
 RECENT_ROWS: Final = 4096
 """The metadata of at least this many of the newest batches of binlog events is kept in memory, and
@@ -33,14 +33,14 @@ at most twice as many. That covers seconds at full load, and otherwise minutes.
 """
 SHARED_BYTES: Final = 16 << 20
 """The size of the cache of decoded batches that all readers share."""
-READERS_MAX: Final = 8
+READER_THREADS_MAX: Final = 8
 """The maximum number of threads that read the log at the same time. More would only queue at the
 disk.
 """
 
 _T = TypeVar("_T")
 
-INDEX_BASE: Final = 1 << 62
+ARCHIVED_ROW_INDEX_BASE: Final = 1 << 62
 """Batches of events from archived binlog files are numbered from this value on, so that their
 numbers never collide with Raft log indexes.
 """
@@ -67,7 +67,7 @@ class PurgedWhileReadingError(KingbusError):
     """The next entry to be read has been purged."""
 
 
-class InstallingError(KingbusError):
+class SnapshotInstallingError(KingbusError):
     """A snapshot is replacing all data of this node, so nothing can be read."""
 
     hint = "Ask another node, or this one again in a moment."
@@ -77,7 +77,7 @@ class ChannelRemovedError(KingbusError):
     """The channel that is being read was removed."""
 
 
-def _unknown() -> None:
+def _return_no_summary() -> None:
     return None
 
 
@@ -104,7 +104,7 @@ class Row:
     """Whether the stored summary of these Raft log entries says that they neither begin nor end
     inside a transaction.
     """
-    contents: Callable[[], Contents | None] = field(default=_unknown, compare=False)
+    contents: Callable[[], Contents | None] = field(default=_return_no_summary, compare=False)
     """A thread-safe function that returns the stored summary of the tables and statements in these
     entries, or None if there is no summary.
     """
@@ -143,15 +143,15 @@ class ServedState(Protocol):
     @property
     def source_uuids(self) -> Sequence[str]: ...
     @property
-    def rising_names(self) -> RisingNames: ...
+    def rising_names(self) -> MonotonicFileNames: ...
     def file(self, ordinal: int) -> FileRow | None: ...
-    def file_named(self, served_name: str) -> FileRow | None: ...
+    def find_file_by_name(self, served_name: str) -> FileRow | None: ...
     def previous_gtids(self, row: FileRow) -> bytes: ...
-    def file_before(self, gtids: ReplicaGtids) -> FileRow | None: ...
-    def served_name_after(self, file: FileRow, name: str) -> str: ...
+    def find_start_file_for_gtids(self, gtids: ReplicaGtids) -> FileRow | None: ...
+    def get_next_served_file_name(self, file: FileRow, name: str) -> str: ...
 
 
-class Readable(Protocol):
+class ReadableBinlog(Protocol):
     """The interface through which replicas' streams, searches and exports read the stored binlog.
     `channel_log.ChannelLog` documents the methods.
     """
@@ -161,7 +161,7 @@ class Readable(Protocol):
     @property
     def pacing(self) -> Pacing: ...
     def reading(self) -> AbstractContextManager[None]: ...
-    async def wait_beyond(self, visible: VisibleEnd) -> None: ...
+    async def wait_for_new_events(self, visible: VisibleEnd) -> None: ...
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
     ) -> list[Row]: ...
@@ -170,20 +170,20 @@ class Readable(Protocol):
     ) -> Row | None: ...
     async def read_batch(self, row: Row) -> ServedBatch: ...
     async def read_start(self, file: FileRow) -> ServedBatch: ...
-    def summary_of(self, file: FileRow) -> Summary | None: ...
+    def get_file_summary(self, file: FileRow) -> Summary | None: ...
     def stored(self, row: Row) -> PacketFile | None: ...
     async def in_thread(self, function: Callable[[], _T]) -> _T: ...
 
 
 @lru_cache(maxsize=4096)
-def gtids_of(encoded: bytes) -> GtidSet:
+def decode_cached_gtid_set(encoded: bytes) -> GtidSet:
     """Decode a row's GTID set. The result is cached and shared by all readers, so it must not be
     changed.
     """
     return GtidSet.decode(encoded) if encoded else GtidSet()
 
 
-def clipped(row: Row, visible: VisibleEnd) -> Row:
+def clip_row_to_visible_end(row: Row, visible: VisibleEnd) -> Row:
     """Return a batch's metadata without the packets that follow the last complete transaction,
     which readers must not see.
     """
@@ -197,11 +197,11 @@ def clipped(row: Row, visible: VisibleEnd) -> Row:
     return Row(row.index, cut)
 
 
-def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
+def truncate_row_at_position(row: Row, batch: ServedBatch, position: int) -> Row:
     """Return a batch's metadata as if the batch ended at this binlog position, which must be the
     start of an event or the end of the batch.
     """
-    packet = batch.packet_at(position)
+    packet = batch.find_packet_at_position(position)
     cut = BatchRow()
     cut.CopyFrom(row.row)
     clear_sendfile_fields(cut)

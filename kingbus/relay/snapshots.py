@@ -56,13 +56,13 @@ class RelaySnapshots:
 
         It is 1 as long as no file was purged and no channel removed.
         """
-        firsts, removed = self._first_files(), self._relays.state.removed_channels
+        firsts, removed = self._list_oldest_files(), self._relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
         if not removed_at and not any(row.ordinal > 1 or row.cut_position for row in firsts):
             return 1
         return min((row.first_index for row in firsts), default=removed_at)
 
-    def _first_files(self) -> list[FileRow]:
+    def _list_oldest_files(self) -> list[FileRow]:
         states = [channel.state for channel in self._relays.channels.values()]
         return [state.files[0] for state in states if state.files]
 
@@ -73,17 +73,17 @@ class RelaySnapshots:
         Raises SnapshotTemporarilyUnavailableError before the first file. If only removed channels
         had files, the snapshot has the current state.
         """
-        firsts = self._first_files()
+        firsts = self._list_oldest_files()
         if not firsts and self._relays.state.removed_channels is None:
             raise SnapshotTemporarilyUnavailableError
-        whole = self._record_of(self._relays.state)
+        whole = self._build_channel_start_record(self._relays.state)
         for _, channel in sorted(self._relays.channels.items())[1:]:
             whole.version = max(whole.version, CHANNELS_VERSION)
-            whole.others.append(self._record_of(channel.state))
+            whole.others.append(self._build_channel_start_record(channel.state))
         before = (row.first_index - 1 for row in firsts)
         return min(before, default=self._relays.applied_index), whole.SerializeToString()
 
-    def _record_of(self, state: RelayState) -> StateRecord:
+    def _build_channel_start_record(self, state: RelayState) -> StateRecord:
         if not state.files:
             state.skip(self._relays.applied_index)
             return state.to_record()
@@ -100,18 +100,18 @@ class RelaySnapshots:
 
     async def begin(self, snapshot: Snapshot) -> None:
         """Stop all readers, then durably record that an installation has begun."""
-        self._relays.begin_install()
-        await self._runner(self._database.begin_install, snapshot)
+        self._relays.begin_snapshot_install()
+        await self._runner(self._database.begin_snapshot_install, snapshot)
 
     async def finish(self, snapshot: Snapshot) -> None:
         """Store the snapshot's state, with which the log already agrees, and allow reads again."""
         members, record, (state, *others) = _decode_snapshot(snapshot)
 
         def write() -> None:
-            self._database.finish_install(snapshot, state=record, members=members)
+            self._database.finish_snapshot_install(snapshot, state=record, members=members)
 
         if self._keep is not None:
-            await self._store_start(self._keep, snapshot)
+            await self._store_log_start_snapshot(self._keep, snapshot)
         await self._runner(write)
         self._relays.install(state, applied=snapshot.index, others=others)
         self._installed()
@@ -124,9 +124,11 @@ class RelaySnapshots:
         if self._keep is not None:
             start = self._start()
             if start is not None:
-                await self._store_start(self._keep, start)
+                await self._store_log_start_snapshot(self._keep, start)
 
-    async def _store_start(self, keep: Callable[[Snapshot], None], start: Snapshot) -> None:
+    async def _store_log_start_snapshot(
+        self, keep: Callable[[Snapshot], None], start: Snapshot
+    ) -> None:
         try:
             await self._runner(keep, start)
         except NoRoomError as error:

@@ -16,14 +16,14 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
-    INDEX_BASE,
+    ARCHIVED_ROW_INDEX_BASE,
     PurgedWhileReadingError,
-    Readable,
+    ReadableBinlog,
     Row,
-    gtids_of,
-    shortened,
+    decode_cached_gtid_set,
+    truncate_row_at_position,
 )
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 
 ROWS_AT_FIRST, ROWS_AT_ONCE = 8, 256
 """A scan of a binlog file fetches the metadata of few batches in its first read, and of more in
@@ -34,7 +34,7 @@ STEP_BYTES: Final = 1 << 20
 between steps.
 """
 
-NeedsPredicate = Callable[[GtidSet, Contents | None], bool]
+RowFilterPredicate = Callable[[GtidSet, Contents | None], bool]
 """A function that says whether a reader needs a row or a file, given its GTIDs and its summary, if
 known.
 
@@ -51,9 +51,9 @@ class FileWalk:
     """
 
     def __init__(
-        self, log: Readable, file: FileRow, *, first: int = 0, end: int | None = None
+        self, log: ReadableBinlog, file: FileRow, *, first: int = 0, end: int | None = None
     ) -> None:
-        self.file = copy_of(file)
+        self.file = copy_protobuf_message(file)
         self._log = log
         self._pace = log.pacing.reader()
         self._rows: deque[Row] = deque()
@@ -66,12 +66,12 @@ class FileWalk:
 
     @classmethod
     async def at(
-        cls, log: Readable, file: FileRow, position: int, *, end: int | None = None
+        cls, log: ReadableBinlog, file: FileRow, position: int, *, end: int | None = None
     ) -> "FileWalk":
         """Create a walk that begins at or before the event at `position`."""
         # Seek only in a file of the local log, because an archived file can only be read from its
         # beginning.
-        is_held = file.first_index < INDEX_BASE
+        is_held = file.first_index < ARCHIVED_ROW_INDEX_BASE
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
 
@@ -94,7 +94,9 @@ class FileWalk:
         log, file = self._log, self.file
         if not self._last_index:
             self._last_index = self._first - 1
-            if file.first_index >= INDEX_BASE:  # Open an archived file, which is read in order.
+            if (
+                file.first_index >= ARCHIVED_ROW_INDEX_BASE
+            ):  # Open an archived file, which is read in order.
                 self._last_index = file.first_index - 1
                 await log.read_start(file)
         rows = await log.read_rows(self._last_index, self._limit, join_after=self._last_index)
@@ -103,13 +105,15 @@ class FileWalk:
         has_last = file.closed and bool(own) and own[-1].index >= file.last_index
         self._is_over = not rows or len(own) < len(rows) or has_last
         held = log.state.file(file.ordinal)
-        if held is None or (self._last_index + 1 < held.first_index < INDEX_BASE):
+        if held is None or (self._last_index + 1 < held.first_index < ARCHIVED_ROW_INDEX_BASE):
             raise PurgedWhileReadingError(f"{file.served_name} was purged while it was read")
         for row in own:
             self._last_index = row.index
             if self._end is not None and row.row.end_position >= self._end:
                 if row.row.start_position < self._end:
-                    self._rows.append(shortened(row, await self.batch(row), self._end))
+                    self._rows.append(
+                        truncate_row_at_position(row, await self.batch(row), self._end)
+                    )
                 self._is_over = True
                 return
             if row.index >= self._first:
@@ -121,7 +125,7 @@ class FileWalk:
         """
         key = row.first, row.index
         if self._read is None or self._read[0] != key:
-            await self._pace.give_way(row.row.bytes)
+            await self._pace.yield_to_commits(row.row.bytes)
             self._read = key, await self._log.read_batch(row)
         return self._read[1]
 
@@ -153,9 +157,9 @@ class FilteredWalk:
 
     def __init__(
         self,
-        log: Readable,
+        log: ReadableBinlog,
         files: Sequence[FileRow],
-        needs: NeedsPredicate,
+        needs: RowFilterPredicate,
         *,
         end: tuple[int, int] | None = None,
         first: int = 0,
@@ -171,7 +175,7 @@ class FilteredWalk:
         # Copy the open binlog file's metadata, so that a later purge of the file's beginning is
         # noticed.
         if self._files:
-            self._files.append(copy_of(self._files.pop()))
+            self._files.append(copy_protobuf_message(self._files.pop()))
         self._first, self._position = first, position
         self._walk: FileWalk | None = None
         # This flag says whether the reader needed the previous batch of events, whose last
@@ -179,9 +183,11 @@ class FilteredWalk:
         self._is_taken = False
         # This is the total size of the binlog files that have been finished, for progress reports.
         self._before = -position
-        self.progress = Progress(read=0, size=sum(map(self._size, self._files)) - position)
+        self.progress = Progress(
+            read=0, size=sum(map(self._get_file_end_position, self._files)) - position
+        )
 
-    def _size(self, file: FileRow) -> int:
+    def _get_file_end_position(self, file: FileRow) -> int:
         return self._end[1] if file.ordinal == self._end[0] else file.end_position
 
     async def next(self) -> Step | None:
@@ -191,26 +197,26 @@ class FilteredWalk:
         if not self._files:
             return None
         file = self._files[0]
-        walk = self._walk = self._walk or await self._open(file)
+        walk = self._walk = self._walk or await self._start_file_walk(file)
         if walk is None or not (rows := await walk.rows()):
-            self.leave_file()
+            self.skip_to_next_file()
             return Step(file=file, parts=())
         passed, taken = await self._log.in_thread(partial(self._count_skipped_and_needed, rows))
         chosen = [rows.popleft() for _ in range(passed + taken)]
-        self._note(self._before + chosen[-1].row.end_position)
+        self._update_progress(self._before + chosen[-1].row.end_position)
         return Step(file=walk.file, parts=[(row, await walk.batch(row)) for row in chosen[passed:]])
 
-    def leave_file(self) -> None:
+    def skip_to_next_file(self) -> None:
         """Skip the rest of the current file, and continue with the next file."""
-        self._before += self._size(self._files.popleft())
+        self._before += self._get_file_end_position(self._files.popleft())
         self._walk, self._first, self._position, self._is_taken = None, 0, 0, False
-        self._note(self._before)
+        self._update_progress(self._before)
 
-    async def _open(self, file: FileRow) -> FileWalk | None:
+    async def _start_file_walk(self, file: FileRow) -> FileWalk | None:
         """Start a walk through a file, or return None if its archived summary shows that it is not
         needed.
         """
-        noted = self._log.summary_of(file)
+        noted = self._log.get_file_summary(file)
         if noted is not None and not await self._log.in_thread(lambda: self._needs(*noted())):
             return None
         end = self._end[1] if file.ordinal == self._end[0] else None
@@ -241,8 +247,10 @@ class FilteredWalk:
             return True
         if row.row.end_position < self._position:
             return False
-        return self._needs(gtids_of(row.row.gtids), row.contents() if row.is_whole else None)
+        return self._needs(
+            decode_cached_gtid_set(row.row.gtids), row.contents() if row.is_whole else None
+        )
 
-    def _note(self, read: int) -> None:
+    def _update_progress(self, read: int) -> None:
         size = self.progress.size
         self.progress = Progress(read=min(max(read, 0), size), size=size)

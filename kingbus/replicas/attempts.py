@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-ADDRESSES_MAX: Final = 1024
+REMEMBERED_ADDRESSES_MAX: Final = 1024
 """The most addresses that are remembered. Any client can add an address by being refused, and the
 table is sent to other members.
 """
@@ -23,7 +23,7 @@ class Attempt(NamedTuple):
     is_refused: bool
 
 
-class Attempts:
+class AttachAttempts:
     """The latest attempt of each address to attach to one listener. `now` is a monotonic time."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Attempts:
         """Record that a replica's login was refused, or that its dump has begun."""
         self._last.pop(address, None)
         self._last[address] = now, is_refused
-        if len(self._last) > ADDRESSES_MAX:
+        if len(self._last) > REMEMBERED_ADDRESSES_MAX:
             self._last.popitem(last=False)
 
     def all(self, now: float) -> list[Attempt]:
@@ -51,4 +51,4 @@ def latest(attempts: Iterable[Attempt]) -> list[Attempt]:
     found: dict[str, Attempt] = {}
     for each in sorted(attempts, key=lambda each: each.seconds_ago):
         found.setdefault(each.address, each)
-    return list(found.values())[:ADDRESSES_MAX]
+    return list(found.values())[:REMEMBERED_ADDRESSES_MAX]

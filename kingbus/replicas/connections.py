@@ -13,24 +13,24 @@ from typing import TypeAlias
 
 import trio
 
-from kingbus.accounts.users import OPERATE, ServerUser, allows
+from kingbus.accounts.users import OPERATE, ServerUser, has_any_right
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.commands import RegisterReplica
-from kingbus.mysql.errors import MySQLError, not_owner_of_thread, unknown_thread
+from kingbus.mysql.errors import MySQLError, not_owner_of_thread, unknown_thread_error
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.replica_acks import ReplicaAcks
-from kingbus.retention.departures import Departure, refusal_of
-from kingbus.security.requirement import PLAIN, ConnectionTls
+from kingbus.retention.departures import ReplicaDisconnect, classify_replica_refusal
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
-from kingbus.state.identity import identity_of
-from kingbus.texts import plain
+from kingbus.state.identity import derive_server_identity
+from kingbus.texts import escape_and_truncate
 
 INFO_CHARACTERS_MAX = 1024
 """The limit for a statement's text in SHOW PROCESSLIST."""
-DEPARTURES_MAX = 4096
-"""The most ended dumps that are remembered until `take_left` collects them, which happens every few
-seconds. A limit is needed because clients choose their own uuids.
+ENDED_DUMPS_MAX = 4096
+"""The most ended dumps that are remembered until `pop_ended_dumps` collects them, which happens
+every few seconds. A limit is needed because clients choose their own uuids.
 """
 
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
@@ -144,7 +144,7 @@ class Connection:
     session: Session | None = None
     login: ServerUser | None = None
     """The user's account as it was when the client logged in."""
-    secured: ConnectionTls = PLAIN
+    secured: ConnectionTls = NO_TLS_CONNECTION
     registered: RegisterReplica | None = None
     dump: RunningDump | None = None
     command: str = CONNECT
@@ -193,9 +193,9 @@ class ConnectionRegistry:
         self._clock = clock
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
-        # Ended dumps wait here, by replica uuid and with their end time, until `take_left` collects
-        # them.
-        self._left: dict[str, tuple[float, Departure]] = {}
+        # Ended dumps wait here, by replica uuid and with their end time, until `pop_ended_dumps`
+        # collects them.
+        self._left: dict[str, tuple[float, ReplicaDisconnect]] = {}
         self._last_thread_id = first_thread_id
         self._empty = trio.Event()
         self._empty.set()
@@ -278,17 +278,19 @@ class ConnectionRegistry:
         # Refusals are recorded only for identified replicas. All runs of `mysqlbinlog` share one
         # name, and a replica whose dump was replaced is still attached.
         is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
-        left = Departure(
+        left = ReplicaDisconnect(
             replica=self._replica_identity(dump),
-            host=_host(connection),
+            host=_replica_host(connection),
             file=dump.progress.file,
-            refusal=refusal_of(dump.failure) if dump.failure and is_identified else "",
+            refusal=classify_replica_refusal(dump.failure)
+            if dump.failure and is_identified
+            else "",
             is_server=request.is_server,
         )
         if not left.file and not left.refusal:
             return  # The dump neither read a file nor was refused, so there is nothing to report.
         self._left[left.replica] = self._clock(), left
-        if len(self._left) > DEPARTURES_MAX:
+        if len(self._left) > ENDED_DUMPS_MAX:
             del self._left[next(iter(self._left))]
 
     def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
@@ -309,7 +311,7 @@ class ConnectionRegistry:
                 dump.scope.cancel()
             dump.stuck_at = at
 
-    def end_refused(self, refusal: Callable[[Connection], MySQLError | None]) -> None:
+    def end_unauthorized_dumps(self, refusal: Callable[[Connection], MySQLError | None]) -> None:
         """End the dumps whose users may no longer replicate."""
         for connection in self:
             if connection.dump is None or connection.dump.refused is not None:
@@ -320,18 +322,18 @@ class ConnectionRegistry:
 
     # What SQL and status pages see ---------------------------------------------------------------
 
-    def acknowledging(self) -> dict[str, RunningDump]:
+    def semi_sync_dumps(self) -> dict[str, RunningDump]:
         """Return the dumps that use semi-sync, keyed by the replica's name in metrics."""
         dumps = (connection.dump for connection in self)
         return {dump.label: dump for dump in dumps if dump is not None and dump.request.semi_sync}
 
     def unacknowledged_bytes(self, label: str) -> float:
         """Return how many bytes of the log the replica has not acknowledged, or NaN if unknown."""
-        dump = self.acknowledging().get(label)
+        dump = self.semi_sync_dumps().get(label)
         if dump is None:
             return math.nan
         file, position = dump.acknowledged
-        lag = _lag(_bytes_to_visible_end(self._properties, file), position)
+        lag = _lag_bytes(_bytes_to_visible_end(self._properties, file), position)
         return math.nan if lag is None else lag
 
     @property
@@ -341,14 +343,14 @@ class ConnectionRegistry:
 
     def semi_sync_clients(self) -> int:
         """Return the number of dumps that use semi-sync."""
-        return len(self.acknowledging())
+        return len(self.semi_sync_dumps())
 
     def acknowledged(self) -> dict[str, tuple[str, int]]:
         """Return the file and position that each semi-sync replica acknowledged last.
 
         The file name is empty until the replica's first acknowledgement.
         """
-        return {label: dump.acknowledged for label, dump in self.acknowledging().items()}
+        return {label: dump.acknowledged for label, dump in self.semi_sync_dumps().items()}
 
     def uptime_seconds(self) -> int:
         """Return the seconds since the node started to serve, which is when this registry was
@@ -368,7 +370,7 @@ class ConnectionRegistry:
                 command=connection.command,
                 seconds=max(0, int(now - connection.since)),
                 state=connection.dump.progress.state if connection.dump is not None else "",
-                info=plain(connection.info, INFO_CHARACTERS_MAX, keep="\n\t"),
+                info=escape_and_truncate(connection.info, INFO_CHARACTERS_MAX, keep="\n\t"),
             )
             for connection in self
         ]
@@ -378,9 +380,9 @@ class ConnectionRegistry:
         found = [
             RegisteredReplica(
                 server_id=connection.registered.server_id,
-                host=plain(connection.registered.host),
+                host=escape_and_truncate(connection.registered.host),
                 port=connection.registered.port,
-                uuid=plain(connection.session.user_variables.replica_uuid),
+                uuid=escape_and_truncate(connection.session.user_variables.replica_uuid),
             )
             for connection in self
             if connection.registered is not None and connection.session is not None
@@ -402,8 +404,8 @@ class ConnectionRegistry:
         """
         connection = self._connections.get(thread_id)
         if connection is None:
-            raise unknown_thread(thread_id)
-        if connection.user != by.user and not allows(by.rights, OPERATE):
+            raise unknown_thread_error(thread_id)
+        if connection.user != by.user and not has_any_right(by.rights, OPERATE):
             raise not_owner_of_thread(thread_id)
         if query_only and connection.dump is None:
             if connection.interrupt is not None and (own := self._connections.get(by.thread_id)):
@@ -431,17 +433,17 @@ class ConnectionRegistry:
             return found[key]
 
         return [
-            self._replica(connection, connection.dump, left_from)
+            self._build_replica_status(connection, connection.dump, left_from)
             for connection in self
             if connection.dump is not None
         ]
 
     def reading(self) -> Iterator[tuple[str, str]]:
         """Yield the replica uuid and current file of each running dump, faster than `replicas`."""
-        for uuid, _, dump in self._readers():
+        for uuid, _, dump in self._iter_replica_dumps():
             yield uuid, dump.progress.file
 
-    def take_left(self) -> list[Departure]:
+    def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
         """Return and forget the dumps that ended since the last call, keeping each replica's last
         dump.
         """
@@ -450,18 +452,18 @@ class ConnectionRegistry:
 
     def hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the uuid and host of each replica that has a running dump."""
-        for uuid, connection, _ in self._readers():
-            yield uuid, _host(connection)
+        for uuid, connection, _ in self._iter_replica_dumps():
+            yield uuid, _replica_host(connection)
 
     def certificates(self) -> Iterator[tuple[int, str]]:
         """Yield the expiry time of each replica's verified TLS certificate, with the replica's
         host.
         """
-        for _, connection, _ in self._readers():
+        for _, connection, _ in self._iter_replica_dumps():
             if connection.secured.is_verified:
-                yield connection.secured.valid_until, _host(connection)
+                yield connection.secured.valid_until, _replica_host(connection)
 
-    def _readers(self) -> Iterator[tuple[str, Connection, RunningDump]]:
+    def _iter_replica_dumps(self) -> Iterator[tuple[str, Connection, RunningDump]]:
         """Yield the uuid, connection and dump of each attached replica, except servers that are in
         a point-in-time recovery.
         """
@@ -479,7 +481,7 @@ class ConnectionRegistry:
         request = dump.request
         if request.replica_uuid or self._properties.flavor != MARIADB or not request.server_id:
             return request.replica_uuid
-        return identity_of("", request.server_id) if request.is_server else dump.label
+        return derive_server_identity("", request.server_id) if request.is_server else dump.label
 
     def reading_sessions(self) -> Iterator[Session]:
         """Yield the sessions that have a running binlog dump, except those of servers in a
@@ -489,7 +491,7 @@ class ConnectionRegistry:
             if connection.dump is not None and connection.end is None and connection.session:
                 yield connection.session
 
-    def _replica(
+    def _build_replica_status(
         self,
         connection: Connection,
         dump: RunningDump,
@@ -503,7 +505,7 @@ class ConnectionRegistry:
         if connection.end is not None and connection.session is not None:
             properties = connection.session.properties
         to_read, until_purge = left_from(properties, progress.file)
-        lag_bytes = _lag(to_read, progress.position)
+        lag_bytes = _lag_bytes(to_read, progress.position)
         lag_seconds: float | None = None
         if lag_bytes == 0:
             lag_seconds = 0.0
@@ -512,7 +514,7 @@ class ConnectionRegistry:
         return ReplicaStatus(
             uuid=dump.request.replica_uuid,
             server_id=dump.request.server_id,
-            host=_host(connection),
+            host=_replica_host(connection),
             # Report only the registered port, never the client socket's port, because commands
             # connect to this address as a database server.
             port=registered.port if registered is not None else 0,
@@ -538,10 +540,12 @@ class ConnectionRegistry:
         )
 
 
-def _host(connection: Connection) -> str:
+def _replica_host(connection: Connection) -> str:
     """Return the host that the replica registered (`report_host`), or else its address."""
     registered = connection.registered
-    return (plain(registered.host) if registered is not None else "") or connection.host
+    return (
+        escape_and_truncate(registered.host) if registered is not None else ""
+    ) or connection.host
 
 
 def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None:
@@ -561,7 +565,7 @@ def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None
     return None
 
 
-def _lag(bytes_from_file: int | None, position: int) -> int | None:
+def _lag_bytes(bytes_from_file: int | None, position: int) -> int | None:
     """Return how many bytes a replica at `position` has yet to read. `bytes_from_file` is the
     distance from the start of the replica's file to the end of the log.
     """

@@ -8,12 +8,12 @@ source.
 from typing import Final
 
 from kingbus import metrics
-from kingbus.binlog.semi_sync import MARK
+from kingbus.binlog.semi_sync import SEMI_SYNC_MAGIC
 from kingbus.mysql.packet import HEADER_SIZE
 
-ACK_BYTES_MAX: Final = 1024
+ACK_PACKET_BYTES_MAX: Final = 1024
 """The largest acknowledgement: a position, and a file name that MySQL limits to 512 bytes."""
-_NAME_AT: Final = 9  # The file name follows the magic byte and the 8-byte position.
+_ACK_FILE_NAME_OFFSET: Final = 9  # The file name follows the magic byte and the 8-byte position.
 
 
 class ReplicaAcks:
@@ -41,7 +41,7 @@ class ReplicaAcks:
         buffer += data
         while len(buffer) >= HEADER_SIZE:
             end = HEADER_SIZE + int.from_bytes(buffer[:3], "little")
-            if end > HEADER_SIZE + ACK_BYTES_MAX:
+            if end > HEADER_SIZE + ACK_PACKET_BYTES_MAX:
                 self._is_lost = True
                 buffer.clear()
             if len(buffer) < end:
@@ -52,9 +52,9 @@ class ReplicaAcks:
                 self._take(payload)
 
     def _take(self, payload: bytes) -> None:
-        if len(payload) <= _NAME_AT or payload[0] != MARK:
+        if len(payload) <= _ACK_FILE_NAME_OFFSET or payload[0] != SEMI_SYNC_MAGIC:
             return
-        self.position = int.from_bytes(payload[1:_NAME_AT], "little")
-        self.file = payload[_NAME_AT:].decode("utf-8", "replace")
+        self.position = int.from_bytes(payload[1:_ACK_FILE_NAME_OFFSET], "little")
+        self.file = payload[_ACK_FILE_NAME_OFFSET:].decode("utf-8", "replace")
         self.count += 1
         metrics.DUMP_SEMI_SYNC_ACKS.inc()

@@ -5,28 +5,28 @@ replica.
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.errors import DumpStop, MySQLError
+from kingbus.mysql.errors import DumpStopReason, MySQLError
 
-PURGED: Final = "purged"
-AHEAD: Final = "ahead"
+REFUSAL_PURGED: Final = "purged"
+REFUSAL_REPLICA_AHEAD: Final = "ahead"
 OTHER: Final = "other"
-REFUSALS: Final = ("", PURGED, AHEAD, OTHER)
+REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_PURGED, REFUSAL_REPLICA_AHEAD, OTHER)
 """The reasons for refusing a replica. Members exchange indexes into this tuple, so only append to
 it.
 """
 
-_FATAL: Final = 1236
-_REFUSAL_OF: Final = {
-    DumpStop.PURGED: PURGED,
-    DumpStop.PURGED_MEANWHILE: PURGED,
-    DumpStop.GAP_REACHED: PURGED,
-    DumpStop.REPLICA_AHEAD: AHEAD,
+_FATAL_BINLOG_ERROR_CODE: Final = 1236
+_REFUSAL_BY_DUMP_STOP: Final = {
+    DumpStopReason.PURGED: REFUSAL_PURGED,
+    DumpStopReason.PURGED_MEANWHILE: REFUSAL_PURGED,
+    DumpStopReason.GAP_REACHED: REFUSAL_PURGED,
+    DumpStopReason.REPLICA_AHEAD: REFUSAL_REPLICA_AHEAD,
     None: OTHER,
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Departure:
+class ReplicaDisconnect:
     """Describes how a replica's last binlog stream from this node ended.
 
     `file` is empty if the replica was sent nothing, and `refusal` is empty unless it got error
@@ -41,8 +41,8 @@ class Departure:
     is_server: bool = False
 
 
-def refusal_of(error: MySQLError) -> str:
+def classify_replica_refusal(error: MySQLError) -> str:
     """Classify an error 1236, which stops a replica permanently, as one of REFUSALS. Other errors
     give "".
     """
-    return _REFUSAL_OF[error.stop] if error.code == _FATAL else ""
+    return _REFUSAL_BY_DUMP_STOP[error.stop] if error.code == _FATAL_BINLOG_ERROR_CODE else ""

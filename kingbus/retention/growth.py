@@ -7,14 +7,14 @@ from typing import Final
 
 from kingbus.state.retention import Usage
 
-SAMPLE_SECONDS: Final = 10.0
+SAMPLE_INTERVAL_SECONDS: Final = 10.0
 SAMPLES: Final = 60
 """The number of samples of the log's growth. They cover ten minutes: long enough to span pauses
 between batch jobs, and short enough to be current.
 """
 
 
-class Growth:
+class LogGrowthEstimator:
     """Tracks the log's average growth rate over the last minutes. Times are seconds of a monotonic
     clock.
     """
@@ -36,10 +36,10 @@ class Growth:
             return
         if self._last is not None:
             start, size = self._last
-            self._written += max(0, usage.written_from(start) - size)
+            self._written += max(0, usage.count_unpacked_bytes_from(start) - size)
         self._last = usage.starts[-1], usage.sizes[-1]
-        self._share, self._segment_bytes = usage.packed_share, usage.segment_bytes
-        if not self._samples or now - self._samples[-1][0] >= SAMPLE_SECONDS:
+        self._share, self._segment_bytes = usage.size_ratio_after_packing, usage.segment_bytes
+        if not self._samples or now - self._samples[-1][0] >= SAMPLE_INTERVAL_SECONDS:
             self._samples.append((now, self._written))
 
     @property
@@ -47,11 +47,11 @@ class Growth:
         """Whether there are ten minutes of samples, which even out the burst after a start."""
         return len(self._samples) == SAMPLES
 
-    def seconds_for(self, size: int, now: float) -> float | None:
+    def estimate_seconds_to_grow(self, size: int, now: float) -> float | None:
         """Estimate the seconds until the log has grown by `size` bytes, or return None if the rate
         is unknown or 0.
         """
-        if not self._samples or now - self._samples[0][0] < SAMPLE_SECONDS:
+        if not self._samples or now - self._samples[0][0] < SAMPLE_INTERVAL_SECONDS:
             return None
         began, written = self._samples[0]
         grown = self._written - written

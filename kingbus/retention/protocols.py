@@ -31,7 +31,7 @@ class Channel(Protocol):
         """Read the FORMAT_DESCRIPTION event of a stored binlog file."""
         ...
 
-    def wait_beyond(self, visible: VisibleEnd, /) -> Awaitable[None]:
+    def wait_for_new_events(self, visible: VisibleEnd, /) -> Awaitable[None]:
         """Wait until the channel has received another complete transaction, that is, until its
         readable end differs from `visible`.
         """

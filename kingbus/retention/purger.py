@@ -27,56 +27,56 @@ from typing import Any, Final, Protocol
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
-from kingbus.retention.departures import Departure
-from kingbus.retention.growth import Growth
+from kingbus.retention.departures import ReplicaDisconnect
+from kingbus.retention.growth import LogGrowthEstimator
 from kingbus.retention.protocols import Channel, MemberCalls, numbered
-from kingbus.retention.replica_needs import ARCHIVE
+from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
 from kingbus.retention.replica_tracker import (
-    ASK_SECONDS,
-    ATTACHED_SECONDS,
-    IDLE_ASK_SECONDS,
+    IDLE_MEMBER_POLL_SECONDS,
+    MEMBER_POLL_SECONDS,
+    RECENTLY_ATTACHED_SECONDS,
     ReplicaTracker,
 )
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.command import NAME_RUNS_VERSION
-from kingbus.state.recoveries import needs_of_recoveries
+from kingbus.state.command import FILE_NAME_RANGES_VERSION
+from kingbus.state.recoveries import list_recovery_retention_needs
 from kingbus.state.retention import (
     Decision,
-    Need,
     Policy,
+    ReplicaRetentionNeed,
     RetentionClock,
     Usage,
+    compute_database_budget,
     decide,
-    index_share,
     purge_before,
     purge_to,
 )
 
 _log = log.get_logger("purger")
 
-POLL_SECONDS: Final = 1.0
+DISK_POLL_SECONDS: Final = 1.0
 """The pause between checks of disk usage, and of whether something has to be purged."""
 IDLE_CHECK_SECONDS: Final = 5.0
 """The pause between measurements of the database's size while no new transaction is visible."""
-REPLICAS_SECONDS: Final = 5.0
+REPLICA_CHECK_SECONDS: Final = 5.0
 """While nothing is purged, the positions of all replicas are checked only at this interval, because
 there may be a thousand replicas.
 """
-PAUSE_SECONDS: Final = 0.1
+PURGE_DECISION_PAUSE_SECONDS: Final = 0.1
 """The pause between decisions about a purge: a fraction of the time in which a segment fills."""
-SLOW_SHARE: Final = 4
+OPEN_FILE_SPACE_DIVISOR: Final = 4
 """A channel's open binlog file counts as filling the configured disk space (`reserve-data-size`)
 only if it takes more than the log's space divided by this number.
 """
 
 
-MARKS_PER_RESERVE: Final = 4
+CUT_MARKS_PER_RESERVE: Final = 4
 """A position for a later partial purge is saved in a long-open binlog file this many times while
 the log fills `reserve-data-size` once. Purging a slow channel's file up to that position keeps its
 newer events.
@@ -95,7 +95,7 @@ class SeenReplica:
     that the replica needs is purged.
     """
 
-    need: Need
+    need: ReplicaRetentionNeed
     bytes_left: int
     seconds_left: float | None
     is_cut_off: bool = False
@@ -135,7 +135,7 @@ class Purger:
         policy: Policy,
         clock: Callable[[], float] = time.time,
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
-        departures: Callable[[], Iterable[tuple[int, Departure]]] = tuple,
+        departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple,
     ) -> None:
         self.replicas = ReplicaTracker(
             transport=transport,
@@ -144,9 +144,9 @@ class Purger:
             hosts=hosts,
             departures=departures,
             unseen_seconds=policy.replica_seconds,
-            answered=self._note_answer,
+            answered=self._record_member_disk_limit,
         )
-        self._growth = Growth()
+        self._growth = LogGrowthEstimator()
         self._channels = channels
         self._node = node
         self._relay = relay
@@ -163,13 +163,13 @@ class Purger:
         self._has_asked = False
         self._proposing = trio.Lock()
 
-    def until_purged(self, index: int) -> int:
+    def bytes_until_purge(self, index: int) -> int:
         """Return the bytes that can still be written before the file that begins at entry `index`
         is purged.
         """
-        return self._usage().until_purged(index)
+        return self._get_effective_disk_usage().bytes_until_purge(index)
 
-    def reach_seconds(self) -> float | None:
+    def estimate_retention_seconds(self) -> float | None:
         """Estimate how many seconds of binlog fit into the configured disk space
         (`reserve-data-size`) at the current write rate.
 
@@ -177,13 +177,15 @@ class Purger:
         """
         if not self._growth.is_settled:
             return None
-        return self._growth.seconds_for(self._usage().final_target, trio.current_time())
+        return self._growth.estimate_seconds_to_grow(
+            self._get_effective_disk_usage().projected_log_capacity, trio.current_time()
+        )
 
     def _all(self) -> list[Channel]:
         return list(self._channels())
 
     @property
-    def has_purged_all(self) -> bool:
+    def has_nothing_left_to_purge(self) -> bool:
         """Whether no purge can free space, because the log begins with an open file that must not
         be cut.
 
@@ -196,7 +198,9 @@ class Purger:
         oldest = min(held, key=lambda each: each.state.files[0].first_index)
         if len(oldest.state.files) > 1:
             return False
-        return len(channels) == 1 or self._open_file_fills_reserve(oldest, self._reserve_index())
+        return len(channels) == 1 or self._open_file_fills_reserve(
+            oldest, self._find_first_retainable_index()
+        )
 
     def _seen(self) -> dict[int, VisibleEnd]:
         """Return the end of the last complete transaction of each replication channel, by channel
@@ -204,7 +208,7 @@ class Purger:
         """
         return {each.number: each.state.visible for each in self._all()}
 
-    async def _wait_beyond(self, seen: Mapping[int, VisibleEnd]) -> None:
+    async def _wait_for_new_events(self, seen: Mapping[int, VisibleEnd]) -> None:
         """Wait until any replication channel's last complete transaction differs from the one
         recorded in `seen`.
         """
@@ -212,12 +216,12 @@ class Purger:
         if any(each.state.visible != seen.get(each.number) for each in channels):
             return
         if len(channels) == 1:
-            await channels[0].wait_beyond(seen[channels[0].number])
+            await channels[0].wait_for_new_events(seen[channels[0].number])
             return
         async with trio.open_nursery() as nursery:
 
             async def wait(channel: Channel) -> None:
-                await channel.wait_beyond(seen[channel.number])
+                await channel.wait_for_new_events(seen[channel.number])
                 nursery.cancel_scope.cancel()
 
             for each in channels:
@@ -228,19 +232,19 @@ class Purger:
     async def run(self) -> None:
         """Monitor this node's disk, and purge for the whole cluster while this node leads."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_node)
+            nursery.start_soon(self._monitor_disk_and_replicas)
             nursery.start_soon(self.replicas.run)
             while True:
                 term = await self._node.leadership.wait_ready()
                 self._first_needed.clear()
                 self._has_asked = False
                 async with trio.open_nursery() as leading:
-                    leading.start_soon(self._keep_asking)
+                    leading.start_soon(self._poll_members_forever)
                     leading.start_soon(self._keep_purging)
                     await self._node.leadership.wait_lost(term)
                     leading.cancel_scope.cancel()
 
-    async def _watch_node(self) -> None:
+    async def _monitor_disk_and_replicas(self) -> None:
         first, next_poll = 0, trio.current_time()
         while True:
             seen, files = self._seen(), self._relay.state.files
@@ -249,45 +253,45 @@ class Purger:
             if trio.current_time() >= next_poll or (files and files[0].ordinal != first):
                 self.replicas.check()
                 first = files[0].ordinal if files else 0
-                next_poll = trio.current_time() + REPLICAS_SECONDS
-            await trio.sleep(POLL_SECONDS)
-            with trio.move_on_after(IDLE_CHECK_SECONDS - POLL_SECONDS):
-                await self._wait_beyond(seen)
+                next_poll = trio.current_time() + REPLICA_CHECK_SECONDS
+            await trio.sleep(DISK_POLL_SECONDS)
+            with trio.move_on_after(IDLE_CHECK_SECONDS - DISK_POLL_SECONDS):
+                await self._wait_for_new_events(seen)
 
-    async def _keep_asking(self) -> None:
+    async def _poll_members_forever(self) -> None:
         while True:
             seen = self._seen()
             await self.replicas.ask_all()
             self._has_asked = True
-            await trio.sleep(ASK_SECONDS)
+            await trio.sleep(MEMBER_POLL_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
                 # Ask again without waiting for new transactions, because a node that has not
                 # answered yet may have less disk space than the others.
                 continue
-            with trio.move_on_after(IDLE_ASK_SECONDS - ASK_SECONDS):
-                await self._wait_beyond(seen)
+            with trio.move_on_after(IDLE_MEMBER_POLL_SECONDS - MEMBER_POLL_SECONDS):
+                await self._wait_for_new_events(seen)
 
     async def _keep_purging(self) -> None:
         while True:
             seen = self._seen()
             try:
                 await self._purge_by_policy()
-                await self._pack_names()
+                await self._compact_file_names()
             except KingbusError as error:
                 _log.info("purge postponed", reason=error.explain())
-            due = next_beat(POLL_SECONDS)
-            await trio.sleep(PAUSE_SECONDS)
+            due = next_aligned_time(DISK_POLL_SECONDS)
+            await trio.sleep(PURGE_DECISION_PAUSE_SECONDS)
             with trio.move_on_at(due):
-                await self._wait_beyond(seen)
+                await self._wait_for_new_events(seen)
 
-    async def _pack_names(self) -> None:
+    async def _compact_file_names(self) -> None:
         """Switch channels with many binlog files to storing past file names as numeric ranges, once
         all nodes support that format.
         """
         members = self._relay.state.members
         for channel in self._all():
-            if channel.state.should_pack_names and all(
-                each in members and members[each].command_version >= NAME_RUNS_VERSION
+            if channel.state.should_compact_file_names and all(
+                each in members and members[each].command_version >= FILE_NAME_RANGES_VERSION
                 for each in self._others()
             ):
                 command = Command(pack_names=PackNames(channel=channel.number))
@@ -296,7 +300,7 @@ class Purger:
 
     # -- what the members tell each other ---------------------------------------------------
 
-    def _note_answer(self, member_id: int, answer: Mapping[str, Any]) -> None:
+    def _record_member_disk_limit(self, member_id: int, answer: Mapping[str, Any]) -> None:
         self._first_needed[member_id] = int(answer["first_needed"])
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
 
@@ -316,7 +320,7 @@ class Purger:
 
     # -- deciding ---------------------------------------------------------------------------
 
-    def _usage(self) -> Usage:
+    def _get_effective_disk_usage(self) -> Usage:
         """Return this node's disk usage, as if its `reserve-data-size` were the smallest value
         among all nodes.
         """
@@ -328,40 +332,42 @@ class Purger:
         smallest = min((each for each in reserves if each), default=usage.reserve_bytes)
         if smallest >= usage.reserve_bytes:
             return usage
-        return replace(usage, reserve_bytes=smallest, index_bytes=index_share(smallest))
+        return replace(usage, reserve_bytes=smallest, index_bytes=compute_database_budget(smallest))
 
-    def _reserve_index(self) -> int:
+    def _find_first_retainable_index(self) -> int:
         """Return the first Raft log index that may be kept, so that the log fits into every node's
         `reserve-data-size`.
         """
         needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
-        return max([self._usage().first_needed(), *needed])
+        return max([self._get_effective_disk_usage().first_needed(), *needed])
 
     async def _purge_by_policy(self) -> None:
         async with self._proposing:
             channels = self._all()
             for each in channels:
-                made = self._decide(each)
+                made = self._decide_policy_purge(each)
                 # Look up the replicas' positions only now that a purge is due, because purges are
                 # rare.
                 if made.reason:
-                    self.replicas.note_attached()
-                    made = self._decide(each, self._needs_of(each))
-                    await self._purge(each, made)
+                    self.replicas.record_attached_replicas()
+                    made = self._decide_policy_purge(each, self._list_retention_needs(each))
+                    await self._propose_purge(each, made)
                 if len(channels) > 1:
                     if made.is_too_large:
                         await self._cut_open_file(each)
                     await self._mark_cut_position(each)
 
-    def _needs_of(self, channel: Channel) -> list[Need]:
+    def _list_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
         seen = [each for each in self.replicas.needs() if each.channel == channel.number]
         users, files = self._relay.state.users, channel.state.files
-        return [*seen, *needs_of_recoveries(users, files, channel.number)]
+        return [*seen, *list_recovery_retention_needs(users, files, channel.number)]
 
-    def _decide(self, channel: Channel, needs: Iterable[Need] = ()) -> Decision:
+    def _decide_policy_purge(
+        self, channel: Channel, needs: Iterable[ReplicaRetentionNeed] = ()
+    ) -> Decision:
         return decide(
             channel.state.files,
-            reserve_index=self._reserve_index(),
+            reserve_index=self._find_first_retainable_index(),
             # Purges by age wait until the other members have reported the replicas that they know.
             policy=self._policy if self._has_asked else replace(self._policy, keep_seconds=None),
             needs=needs,
@@ -374,7 +380,11 @@ class Purger:
         """
         row = channel.state.files[-1]
         description = await channel.description(row)
-        state, index, usage = channel.state, self._reserve_index(), self._usage()
+        state, index, usage = (
+            channel.state,
+            self._find_first_retainable_index(),
+            self._get_effective_disk_usage(),
+        )
         if not description or row is not state.files[-1]:
             return
         # The binlog file is empty if no event was added since its beginning was last purged.
@@ -387,10 +397,14 @@ class Purger:
                 return
             # Purge the open binlog file up to the position saved earlier if that frees enough
             # space, and otherwise drop all of the file's content.
-            is_marked = state.mark_index + 1 >= index
-            index = (state.mark_index if is_marked else row.last_index) + 1
+            is_marked = state.cut_mark_log_index + 1 >= index
+            index = (state.cut_mark_log_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
-            left = usage.target + usage.segment_bytes - usage.held_from(row.first_index)
+            left = (
+                usage.target
+                + usage.segment_bytes
+                - usage.count_retained_bytes_from(row.first_index)
+            )
             if is_slow and left > 0:
                 # Wait while there is disk space left, because the incomplete transaction may still
                 # end.
@@ -418,8 +432,11 @@ class Purger:
         if it were dropped the source would send it again and again.
         """
         row = channel.state.files[-1]
-        held = channel.state.open_end - max(row.start_position, row.cut_position)
-        return row.last_index >= index and held * SLOW_SHARE > self._usage().target
+        held = channel.state.next_batch_position - max(row.start_position, row.cut_position)
+        return (
+            row.last_index >= index
+            and held * OPEN_FILE_SPACE_DIVISOR > self._get_effective_disk_usage().target
+        )
 
     async def _abandon_transaction(self, channel: Channel) -> None:
         """End a channel's session, which abandons its open transaction.
@@ -440,16 +457,19 @@ class Purger:
         state = channel.state
         if not state.files or state.in_transaction:
             return
-        row, usage = state.files[-1], self._usage()
-        since = max(row.first_index, state.mark_index)
-        if row.last_index <= since or usage.held_from(since) * MARKS_PER_RESERVE < usage.target:
+        row, usage = state.files[-1], self._get_effective_disk_usage()
+        since = max(row.first_index, state.cut_mark_log_index)
+        if (
+            row.last_index <= since
+            or usage.count_retained_bytes_from(since) * CUT_MARKS_PER_RESERVE < usage.target
+        ):
             return
         description = await channel.description(row)
         if description:
             mark = Purge(channel=channel.number, description=description, mark=True)
             await propose_and_apply(self._node, Command(purge=mark))
 
-    async def _purge(self, channel: Channel, made: Decision) -> None:
+    async def _propose_purge(self, channel: Channel, made: Decision) -> None:
         if not made.reason or made.first is None:
             return
         if made.cut_off:
@@ -472,14 +492,14 @@ class Purger:
         Raises UnknownFileError, and the node's errors if the purge cannot be proposed.
         """
         async with self._proposing:
-            made = await self._decide_to(name, channel)
-            await self._purge(numbered(self._channels(), channel), made)
+            made = await self._decide_purge_to_file(name, channel)
+            await self._propose_purge(numbered(self._channels(), channel), made)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
         """Purge the files that were completely received before the Unix time `seconds`."""
         async with self._proposing:
-            made = await self._decide_before(seconds, channel)
-            await self._purge(numbered(self._channels(), channel), made)
+            made = await self._decide_purge_before_time(seconds, channel)
+            await self._propose_purge(numbered(self._channels(), channel), made)
 
     async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[SeenReplica]:
         """List the replicas that a purge up to the file `target`, or before the time `target`,
@@ -488,18 +508,18 @@ class Purger:
         Raises UnknownFileError.
         """
         if isinstance(target, str):
-            made = await self._decide_to(target, channel)
+            made = await self._decide_purge_to_file(target, channel)
         else:
-            made = await self._decide_before(target, channel)
+            made = await self._decide_purge_before_time(target, channel)
         return [
             each
             for each in self.seen()
             if each.need.channel == channel and each.need.replica in made.cut_off
         ]
 
-    async def _decide_to(self, name: str, channel: int) -> Decision:
+    async def _decide_purge_to_file(self, name: str, channel: int) -> Decision:
         state = numbered(self._channels(), channel).state
-        target = state.file_named(name)
+        target = state.find_file_by_name(name)
         if target is None:
             raise UnknownFileError(f"no such file: {name}")
         await self.replicas.ask_all()
@@ -508,21 +528,23 @@ class Purger:
         target = of.state.file(target.ordinal)
         if target is None:
             return Decision()
-        return purge_to(of.state.files, target, self._present_needs(of), ATTACHED_SECONDS)
+        return purge_to(
+            of.state.files, target, self._refresh_retention_needs(of), RECENTLY_ATTACHED_SECONDS
+        )
 
-    async def _decide_before(self, seconds: float, channel: int) -> Decision:
+    async def _decide_purge_before_time(self, seconds: float, channel: int) -> Decision:
         await self.replicas.ask_all()
         of = numbered(self._channels(), channel)
-        needs, now = self._present_needs(of), self._clock()
-        return purge_before(of.state.files, seconds, needs, ATTACHED_SECONDS, now=now)
+        needs, now = self._refresh_retention_needs(of), self._clock()
+        return purge_before(of.state.files, seconds, needs, RECENTLY_ATTACHED_SECONDS, now=now)
 
     def seen(self) -> list[SeenReplica]:
         """List the replicas of all channels that any member has seen, as of the last check."""
-        self.replicas.note_attached()
-        return [each for each in self._seen_replicas() if each.need.replica != ARCHIVE]
+        self.replicas.record_attached_replicas()
+        return [each for each in self._seen_replicas() if each.need.replica != ARCHIVE_READER_NAME]
 
     def _seen_replicas(self) -> list[SeenReplica]:
-        usage, now = self._usage(), trio.current_time()
+        usage, now = self._get_effective_disk_usage(), trio.current_time()
         files = {each.number: each.state.files for each in self._all()}
         sources = {
             (it.source_uuid, each.number) for each in self._all() if (it := each.state.source)
@@ -533,20 +555,20 @@ class Purger:
                 continue  # This replica has become the source.
             held: Sequence[FileRow] = files.get(need.channel) or ()
             is_held = bool(held) and need.index >= held[0].first_index
-            left = usage.until_purged(need.index) if is_held else 0
+            left = usage.bytes_until_purge(need.index) if is_held else 0
             found.append(
                 SeenReplica(
                     need=need,
                     bytes_left=left,
-                    seconds_left=self._growth.seconds_for(left, now) if left else 0.0,
+                    seconds_left=self._growth.estimate_seconds_to_grow(left, now) if left else 0.0,
                     is_cut_off=not is_held,
                 )
             )
         return found
 
-    def _present_needs(self, channel: Channel) -> list[Need]:
-        self.replicas.note_attached()
-        return self._needs_of(channel)
+    def _refresh_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
+        self.replicas.record_attached_replicas()
+        return self._list_retention_needs(channel)
 
     # -- metrics ----------------------------------------------------------------------------
 
@@ -554,12 +576,12 @@ class Purger:
         """Update the metrics about retention and about the replicas' distance from being cut
         off.
         """
-        self.replicas.note_attached()
-        usage, files = self._usage(), self._relay.state.files
+        self.replicas.record_attached_replicas()
+        usage, files = self._get_effective_disk_usage(), self._relay.state.files
         metrics.STORAGE_INDEX_BYTES.set(usage.index_bytes)
         metrics.BINLOG_FILES.set(len(files))
         metrics.BINLOG_BYTES_UNTIL_PURGE.set(
-            usage.until_purged(files[0].first_index) if files else usage.target
+            usage.bytes_until_purge(files[0].first_index) if files else usage.target
         )
         metrics.BINLOG_FIRST_FILE.clear()
         if files:
@@ -575,7 +597,7 @@ class Purger:
         for replica in self._seen_replicas():
             need, left = replica.need, replica.bytes_left
             is_known = need.channel == 0 or need.channel in named
-            if is_known and need.replica != ARCHIVE:
+            if is_known and need.replica != ARCHIVE_READER_NAME:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
                 if replica.seconds_left is not None:

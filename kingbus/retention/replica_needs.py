@@ -18,24 +18,24 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
-from kingbus.retention.departures import OTHER, REFUSALS
-from kingbus.state.retention import Need
-from kingbus.texts import plain
+from kingbus.retention.departures import OTHER, REPLICA_REFUSAL_REASONS
+from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.texts import escape_and_truncate
 
 _log = get_logger("purger")
 
-REPLICAS_MAX: Final = 3000
+TRACKED_REPLICAS_MAX: Final = 3000
 """The maximum number of tracked replicas, so that clients with invented UUIDs cannot fill a node's
 memory, and the table fits into one call.
 """
 
-ARCHIVE: Final = "archive"
+ARCHIVE_READER_NAME: Final = "archive"
 """The archive's name in the table of replicas. The archive reads the log like a replica."""
-ECHO_SECONDS: Final = 10.0
+STALE_REPORT_MARGIN_SECONDS: Final = 10.0
 """A report about a replica seems newer each time nodes pass it on, but by less than this time. A
 report must be newer by more than this to clear a replica's forgotten or refused flag.
 """
-DELAY_SECONDS: Final = 0.5
+REPORT_DELAY_SECONDS: Final = 0.5
 """After nodes have passed it on a few times, a report that a replica was attached may seem this
 much newer than the replica's disconnection.
 """
@@ -64,11 +64,11 @@ class ReplicaNeeds:
 
     def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
         """Note that the replica is attached here and reads the file that begins at `index`."""
-        self._note(
+        self._store_observation(
             (replica, channel), _ReplicaObservation(index, self._clock(), _sanitize_host(host))
         )
 
-    def record_departure(self, need: Need) -> None:
+    def record_departure(self, need: ReplicaRetentionNeed) -> None:
         """Record how a replica's dump ended on this node, unless the replica has been seen
         since.
         """
@@ -77,23 +77,23 @@ class ReplicaNeeds:
         # Move the time of an error 1236 forward, so that it wins over other nodes' reports that the
         # replica was still attached.
         if need.refusal:
-            seen_at = min(now, seen_at + DELAY_SECONDS)
+            seen_at = min(now, seen_at + REPORT_DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
-            self._note(
+            self._store_observation(
                 key,
                 _ReplicaObservation(
                     need.index, seen_at, _sanitize_host(need.host), refusal=need.refusal
                 ),
             )
 
-    def index_of(self, replica: str, channel: int) -> int | None:
+    def get_needed_log_index(self, replica: str, channel: int) -> int | None:
         """Return the first log index of the file that a replica was reading, or None if it is
         unknown or forgotten.
         """
         known = self._sights.get((replica, channel))
         return None if known is None or known.is_forgotten else known.index
 
-    def merge(self, reported: Iterable[Need]) -> None:
+    def merge(self, reported: Iterable[ReplicaRetentionNeed]) -> None:
         """Merge the replica positions that another node has reported, keeping the newest
         observation of each replica.
         """
@@ -104,13 +104,17 @@ class ReplicaNeeds:
             seen_at = now - max(0.0, need.seen_seconds_ago)
             # Guard against this node's own report coming back, because a node of an earlier version
             # returns it without the forgotten or refused flag.
-            may_be_echo = known is not None and is_marked(known) and not is_marked(need)
-            margin = ECHO_SECONDS if may_be_echo else 0
+            may_be_echo = (
+                known is not None
+                and is_forgotten_or_refused(known)
+                and not is_forgotten_or_refused(need)
+            )
+            margin = STALE_REPORT_MARGIN_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.seen_at:
                 sight = _ReplicaObservation(
                     need.index, seen_at, need.host, need.is_forgotten, need.refusal
                 )
-                self._note(key, sight)
+                self._store_observation(key, sight)
 
     def forget_replica(
         self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0
@@ -122,11 +126,11 @@ class ReplicaNeeds:
         versions treat it as a replica that reads the file at `index`.
         """
         sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_forgotten=True)
-        self._note((replica, channel), sight)
+        self._store_observation((replica, channel), sight)
 
-    def _note(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
+    def _store_observation(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
         self._sights[key] = sight
-        if len(self._sights) > 2 * REPLICAS_MAX:
+        if len(self._sights) > 2 * TRACKED_REPLICAS_MAX:
             self._drop_excess_replicas()
 
     def _drop_excess_replicas(self) -> None:
@@ -136,7 +140,7 @@ class ReplicaNeeds:
         Replicas that read the same file need the same data. So the most recently seen replica of
         every file is kept first, then the second most recent, and so on.
         """
-        if len(self._sights) <= REPLICAS_MAX:
+        if len(self._sights) <= TRACKED_REPLICAS_MAX:
             return
         at_file: Counter[tuple[int, int]] = Counter()
         ranks = {}
@@ -144,7 +148,7 @@ class ReplicaNeeds:
             file = key[1], sight.index
             ranks[key] = at_file[file]
             at_file[file] += 1
-        kept = sorted(ranks, key=ranks.__getitem__)[:REPLICAS_MAX]
+        kept = sorted(ranks, key=ranks.__getitem__)[:TRACKED_REPLICAS_MAX]
         self._sights = {key: self._sights[key] for key in kept}
 
     def forget(self, *, unseen_seconds: float, channels: Container[int]) -> None:
@@ -156,16 +160,16 @@ class ReplicaNeeds:
             if sight.seen_at >= oldest and key[1] in channels
         }
 
-    def all(self) -> list[Need]:
+    def all(self) -> list[ReplicaRetentionNeed]:
         """List the position of each replica for which binlog files are kept, ordered by UUID."""
         return [each for each in self.table() if not each.is_forgotten]
 
-    def table(self) -> list[Need]:
+    def table(self) -> list[ReplicaRetentionNeed]:
         """List all entries for other nodes, including forgotten replicas, ordered by UUID."""
         self._drop_excess_replicas()
         now = self._clock()
         return [
-            Need(
+            ReplicaRetentionNeed(
                 replica=replica,
                 index=sight.index,
                 seen_seconds_ago=now - sight.seen_at,
@@ -186,52 +190,59 @@ def _sanitize_host(host: str) -> str:
     return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
 
-def is_marked(entry: Need | _ReplicaObservation) -> bool:
+def is_forgotten_or_refused(entry: ReplicaRetentionNeed | _ReplicaObservation) -> bool:
     """Return whether a replica's record says that no files need be kept for it, or that it was
     refused with error 1236.
     """
     return entry.is_forgotten or bool(entry.refusal)
 
 
-def encode_needs(needs: Sequence[Need]) -> list[list[Any]]:
+def encode_needs(needs: Sequence[ReplicaRetentionNeed]) -> list[list[Any]]:
     """Encode the table of replicas for JSON. Channel, host and flags come last, and are left out if
     empty.
     """
     return [_encode_need(each) for each in needs]
 
 
-def _encode_need(need: Need) -> list[Any]:
+def _encode_need(need: ReplicaRetentionNeed) -> list[Any]:
     found = [need.replica, need.index, round(need.seen_seconds_ago, 3)]
-    last = [need.channel, need.host, int(need.is_forgotten), REFUSALS.index(need.refusal)]
+    last = [
+        need.channel,
+        need.host,
+        int(need.is_forgotten),
+        REPLICA_REFUSAL_REASONS.index(need.refusal),
+    ]
     while last and not last[-1]:
         last.pop()
     return [*found, *last]
 
 
-def decode_needs(reported: Any) -> list[Need]:
+def decode_needs(reported: Any) -> list[ReplicaRetentionNeed]:
     """Decode a table of replicas from JSON, skipping malformed entries. Raises ValueError if it is
     not a list.
     """
     if not isinstance(reported, list):
         raise ValueError("not a table of replicas")  # noqa: TRY004 - as all that came wrong
-    needs = [need for each in reported[:REPLICAS_MAX] if (need := _decode_need(each)) is not None]
-    if left_out := min(len(reported), REPLICAS_MAX) - len(needs):
+    needs = [
+        need for each in reported[:TRACKED_REPLICAS_MAX] if (need := _decode_need(each)) is not None
+    ]
+    if left_out := min(len(reported), TRACKED_REPLICAS_MAX) - len(needs):
         _log.warning("malformed entries in a member's table of replicas", replicas=left_out)
     return needs
 
 
-def _decode_need(reported: Any) -> Need | None:
+def _decode_need(reported: Any) -> ReplicaRetentionNeed | None:
     try:
         replica, index, seconds, *rest = reported
         age = float(seconds)
         if not math.isfinite(age):
             return None
-        return Need(
-            replica=plain(str(replica)),
+        return ReplicaRetentionNeed(
+            replica=escape_and_truncate(str(replica)),
             index=int(index),
             seen_seconds_ago=age,
             channel=int(rest[0]) if rest else 0,
-            host=plain(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
+            host=escape_and_truncate(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
             is_forgotten=len(rest) > 2 and bool(rest[2]),
             refusal=_decode_refusal(int(rest[3])) if len(rest) > 3 else "",
         )
@@ -243,4 +254,4 @@ def _decode_refusal(number: int) -> str:
     """Decode the number of a refusal's reason. An unknown number, from a later version, becomes
     OTHER.
     """
-    return REFUSALS[number] if 0 <= number < len(REFUSALS) else OTHER
+    return REPLICA_REFUSAL_REASONS[number] if 0 <= number < len(REPLICA_REFUSAL_REASONS) else OTHER

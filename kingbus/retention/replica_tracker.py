@@ -12,27 +12,32 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.errors import KingbusError
-from kingbus.retention.departures import PURGED, Departure
+from kingbus.retention.departures import REFUSAL_PURGED, ReplicaDisconnect
 from kingbus.retention.protocols import Channel, MemberCalls, numbered
-from kingbus.retention.replica_needs import ARCHIVE, ReplicaNeeds, decode_needs, encode_needs
+from kingbus.retention.replica_needs import (
+    ARCHIVE_READER_NAME,
+    ReplicaNeeds,
+    decode_needs,
+    encode_needs,
+)
 from kingbus.state.retention import (
-    Need,
+    ReplicaRetentionNeed,
 )
 
 _log = log.get_logger("purger")
 
-CALL_METHOD: Final = "retention"
-CALL_SECONDS_MAX: Final = 5.0
+RETENTION_RPC_METHOD: Final = "retention"
+RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
 """The timeout for asking the members about their replicas before a channel is removed."""
-ANSWER_SECONDS: Final = 1.0
+MEMBER_REPLY_TIMEOUT_SECONDS: Final = 1.0
 """The timeout for asking the members about their replicas in all other cases."""
-ASK_SECONDS: Final = 0.5
+MEMBER_POLL_SECONDS: Final = 0.5
 """While the log grows, the leader pauses this long between asking the other nodes about their
 replicas and disk space. Each call opens a connection.
 """
-IDLE_ASK_SECONDS: Final = 5.0
+IDLE_MEMBER_POLL_SECONDS: Final = 5.0
 """While the log does not grow, the leader pauses this long between asking the other nodes about
 their replicas and disk space.
 """
@@ -41,7 +46,7 @@ REFUSED_SOURCE_SECONDS: Final = 60.0
 source is replaced within this time: it means that in a switchover the old source was attached too
 early, and has stopped replicating.
 """
-ATTACHED_SECONDS: Final = 5.0
+RECENTLY_ATTACHED_SECONDS: Final = 5.0
 """A manual purge keeps the files of replicas that were seen within this time. It first asks all
 members, which then check their replicas at once.
 """
@@ -51,7 +56,7 @@ class UnknownReplicaError(KingbusError):
     """No member has seen the replica."""
 
 
-class AttachedError(KingbusError):
+class ReplicaStillAttachedError(KingbusError):
     """The replica cannot be forgotten, because it is attached to a member."""
 
 
@@ -69,7 +74,7 @@ class ReplicaTracker:
         others: Callable[[], Sequence[int]],
         channels: Callable[[], Iterable[Channel]],
         hosts: Callable[[], Iterable[tuple[str, str]]],
-        departures: Callable[[], Iterable[tuple[int, Departure]]],
+        departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]],
         unseen_seconds: float,
         answered: Callable[[int, Mapping[str, Any]], None],
     ) -> None:
@@ -86,14 +91,14 @@ class ReplicaTracker:
         self._has_departures = False
         self._telling = trio.Lock()
 
-    def needs(self) -> Sequence[Need]:
+    def needs(self) -> Sequence[ReplicaRetentionNeed]:
         """Return the file that each known replica needs, as of the last check."""
         return self._needs.all()
 
     def exchange(self, theirs: object) -> object:
         """Merge the replicas that a calling member knows, and return ours for the answer."""
         self._merge_needs(theirs)
-        self.note_attached()
+        self.record_attached_replicas()
         return encode_needs(self._needs.table())
 
     async def run(self) -> None:
@@ -101,17 +106,17 @@ class ReplicaTracker:
         cancelled.
         """
         while True:
-            await trio.sleep_until(next_beat(ASK_SECONDS))
-            self._note_departures()
+            await trio.sleep_until(next_aligned_time(MEMBER_POLL_SECONDS))
+            self._record_disconnects()
             if self._has_departures:
-                await self.tell_departures()
+                await self.report_replica_disconnects()
 
-    async def tell_departures(self) -> None:
+    async def report_replica_disconnects(self) -> None:
         """Report to all members which replicas have left this node, since they may never have seen
         them attach.
         """
         async with self._telling:
-            self._note_departures()
+            self._record_disconnects()
             if self._has_departures:
                 self._has_departures = False
                 await self.ask_all()
@@ -120,16 +125,16 @@ class ReplicaTracker:
         """End the dumps whose files were purged, and forget the replicas that no longer need any
         file.
         """
-        self.note_attached()
+        self.record_attached_replicas()
         for each in self._channels():
             each.end_dumps_in_purged_files()
-        self._forget_promoted()
+        self._forget_promoted_replicas()
         self._needs.forget(
             unseen_seconds=self._unseen_seconds,
             channels={each.number for each in self._channels()},
         )
 
-    def _forget_promoted(self) -> None:
+    def _forget_promoted_replicas(self) -> None:
         """Forget replicas that have become the source: they are not missing, and need no files."""
         sources = {
             (source.source_uuid, each.number): each.state.files[-1].first_index
@@ -138,14 +143,14 @@ class ReplicaTracker:
         }
         for need in self._needs.all():
             index = sources.get((need.replica, need.channel))
-            seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_ASK_SECONDS
+            seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_MEMBER_POLL_SECONDS
             if index is not None and need.seen_seconds_ago > seconds:
                 # Backdate the flag, because this node may lag, and another node may have seen the
                 # replica return since.
-                ago = need.seen_seconds_ago - 2 * ASK_SECONDS
+                ago = need.seen_seconds_ago - 2 * MEMBER_POLL_SECONDS
                 self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
-    async def ask_all(self, seconds_max: float = ANSWER_SECONDS) -> None:
+    async def ask_all(self, seconds_max: float = MEMBER_REPLY_TIMEOUT_SECONDS) -> None:
         """Exchange the table of replicas with all other members, waiting at most `seconds_max`."""
         others = self._others()
         if not others:
@@ -159,7 +164,11 @@ class ReplicaTracker:
     async def _ask(self, member_id: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(
-                member_id, CALL_METHOD, body, timeout=CALL_SECONDS_MAX, repeatable=True
+                member_id,
+                RETENTION_RPC_METHOD,
+                body,
+                timeout=RPC_TIMEOUT_SECONDS_MAX,
+                repeatable=True,
             )
             if reply.status != 200:
                 return  # The member runs an older version without this call.
@@ -169,13 +178,13 @@ class ReplicaTracker:
         except (KingbusError, ValueError, KeyError, TypeError) as error:
             _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
 
-    def table(self) -> list[Need]:
+    def table(self) -> list[ReplicaRetentionNeed]:
         """Return the replicas to save for a restart, without the archive, which reports its own
         position.
         """
-        return [each for each in self._needs.table() if each.replica != ARCHIVE]
+        return [each for each in self._needs.table() if each.replica != ARCHIVE_READER_NAME]
 
-    def restore(self, table: Iterable[Need]) -> None:
+    def restore(self, table: Iterable[ReplicaRetentionNeed]) -> None:
         """Load a `table` that was saved before a restart."""
         self._needs.merge(table)
 
@@ -183,31 +192,31 @@ class ReplicaTracker:
         numbers = {each.number for each in self._channels()}
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
 
-    def note_attached(self) -> None:
+    def record_attached_replicas(self) -> None:
         """Record the binlog file that each replica attached to this member is reading now."""
-        self._note_departures()
+        self._record_disconnects()
         hosts = dict(self._hosts())
         for each in self._channels():
             for replica, file in each.attached():
-                row = each.state.file_named(file)
+                row = each.state.find_file_by_name(file)
                 if replica and row is not None:
                     self._needs.see(replica, row.first_index, each.number, hosts.get(replica, ""))
 
-    def _note_departures(self) -> None:
+    def _record_disconnects(self) -> None:
         for number, departure in self._departures():
-            self._note_departure(numbered(self._channels(), number), departure)
+            self._record_disconnect(numbered(self._channels(), number), departure)
 
-    def _note_departure(self, channel: Channel, left: Departure) -> None:
+    def _record_disconnect(self, channel: Channel, left: ReplicaDisconnect) -> None:
         state = channel.state
-        row = state.file_named(left.file)
+        row = state.find_file_by_name(left.file)
         index = None if row is None else row.first_index
         if left.refusal:
-            known = self._needs.index_of(left.replica, channel.number)
+            known = self._needs.get_needed_log_index(left.replica, channel.number)
             if known is None and index is None and not left.is_server:
                 # Do not track a refused client that is not a database server, because it may invent
                 # a UUID for each attempt and never return.
                 return
-            if left.refusal == PURGED:
+            if left.refusal == REFUSAL_PURGED:
                 # Use index 0, from which nodes of earlier versions also conclude that the replica's
                 # files are purged.
                 index = 0
@@ -215,7 +224,7 @@ class ReplicaTracker:
                 newest = state.files[-1].first_index if state.files else 0
                 index = newest if known is None else known
         if left.replica and index is not None:
-            need = Need(
+            need = ReplicaRetentionNeed(
                 replica=left.replica,
                 index=index,
                 seen_seconds_ago=left.seconds_ago,
@@ -231,14 +240,14 @@ class ReplicaTracker:
 
         Raises UnknownReplicaError or AttachedError.
         """
-        self.note_attached()
+        self.record_attached_replicas()
         await self.ask_all()
         known = (each for each in self._needs.all() if each.channel == channel)
         need = next((each for each in known if each.replica == replica), None)
-        if need is None or replica == ARCHIVE:
+        if need is None or replica == ARCHIVE_READER_NAME:
             raise UnknownReplicaError(f"no replica {replica} has been seen")
-        if need.seen_seconds_ago <= ATTACHED_SECONDS and not need.refusal:
-            raise AttachedError(
+        if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.refusal:
+            raise ReplicaStillAttachedError(
                 f"replica {replica} is attached, or was a moment ago",
                 hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
@@ -248,22 +257,22 @@ class ReplicaTracker:
 
     def replicas_seen(self, channel: int = 0) -> set[str]:
         """Return the UUIDs of a channel's replicas on all members, as of the last check."""
-        self.note_attached()
+        self.record_attached_replicas()
         return {
             need.replica
             for need in self._needs.all()
             if need.channel == channel
-            and need.seen_seconds_ago <= 2 * IDLE_ASK_SECONDS
+            and need.seen_seconds_ago <= 2 * IDLE_MEMBER_POLL_SECONDS
             and not need.refusal
         }
 
-    async def replicas_now(self, channel: int) -> Sequence[str]:
+    async def fetch_attached_replicas(self, channel: int) -> Sequence[str]:
         """Ask all members, and return the UUIDs of the replicas that are attached to a channel
         now.
         """
         began = trio.current_time()
-        self.note_attached()
-        await self.ask_all(CALL_SECONDS_MAX)
+        self.record_attached_replicas()
+        await self.ask_all(RPC_TIMEOUT_SECONDS_MAX)
         needs = self._needs.all()
         seconds = trio.current_time() - began
         return [

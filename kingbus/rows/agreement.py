@@ -15,7 +15,7 @@ from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, MappedTable
 
-FIXED_BINARY: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
+FIXED_BINARY_TYPE_SIZES: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """MariaDB's types that are logged as BINARY of this length."""
 
 BLOBS: Final = {
@@ -46,17 +46,17 @@ LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
     "set": (FIELD_TYPE.SET,),
     "json": (FIELD_TYPE.JSON,),
     "vector": (VECTOR, FIELD_TYPE.VARCHAR),
-    **dict.fromkeys(("char", "binary", *FIXED_BINARY), (FIELD_TYPE.STRING,)),
+    **dict.fromkeys(("char", "binary", *FIXED_BINARY_TYPE_SIZES), (FIELD_TYPE.STRING,)),
     **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
     **dict.fromkeys(BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
     **dict.fromkeys(_GEOMETRY_TYPES.split(), (FIELD_TYPE.GEOMETRY,)),
 }
-_MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
-_ESCAPE: Final = re.compile(r"''|\\[\\0nr]")
-_ESCAPED: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
+_ENUM_MEMBER_PATTERN: Final = re.compile(r"'((?:[^']|'')*)'")
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"''|\\[\\0nr]")
+_CHARACTERS_BY_ESCAPE: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
 
 
-def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
+def check_table_map_matches(table: MappedTable, defined: Sequence[Definition]) -> None:
     """Check that a table map matches today's definition.
 
     Raises AlteredError, or InexactError for a column whose type is not supported.
@@ -76,11 +76,11 @@ def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
                 f"column {now.name} of {name} has the type {now.declared},"
                 " whose values cannot be written back exactly"
             )
-        if difference := difference_of(column, now):
+        if difference := describe_column_difference(column, now):
             raise AlteredError(f"{name} was altered: column {now.name} {difference}")
 
 
-def difference_of(column: Column, now: Definition) -> str:
+def describe_column_difference(column: Column, now: Definition) -> str:
     """Describe how a logged column differs from a definition of a supported type, or return ""."""
     if column.is_named and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
@@ -109,16 +109,19 @@ def _has_same_size(column: Column, now: Definition) -> bool:
         case FIELD_TYPE.TIME | FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
             return not now.precision or "mariadb-5.3" in now.declared
         case FIELD_TYPE.STRING:
-            return column.char_bytes == FIXED_BINARY.get(now.type, now.octets)
+            return column.char_bytes == FIXED_BINARY_TYPE_SIZES.get(now.type, now.octets)
     if now.type in {"varchar", "varbinary"}:
         return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.octets
     return BLOBS.get(now.type, low) == low
 
 
-def members_of(column: Definition) -> list[str]:
+def parse_enum_members(column: Definition) -> list[str]:
     """Return the members of an ENUM or a SET column."""
-    found = _MEMBER.findall(column.declared)
-    return [_ESCAPE.sub(lambda escape: _ESCAPED[escape[0]], each) for each in found]
+    found = _ENUM_MEMBER_PATTERN.findall(column.declared)
+    return [
+        _ESCAPE_SEQUENCE_PATTERN.sub(lambda escape: _CHARACTERS_BY_ESCAPE[escape[0]], each)
+        for each in found
+    ]
 
 
 def has_same_members(column: Column, now: Definition) -> bool:
@@ -126,7 +129,7 @@ def has_same_members(column: Column, now: Definition) -> bool:
 
     Members that were added at the end are allowed, because they do not change the other numbers.
     """
-    members = members_of(now)
+    members = parse_enum_members(now)
     if len(members) < len(column.members):
         return False
     is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))

@@ -19,7 +19,7 @@ class ExactColumn:
         self.updates_itself = defined.updates_itself
         self.type = defined.type
         self.charset = defined.charset
-        self._exact = _exact_form(defined.type)
+        self._exact = _exact_comparison_template(defined.type)
 
     def exact(self, expression: str) -> str:
         """Wrap an expression so that `<=>` is true only for identical stored values.
@@ -29,7 +29,7 @@ class ExactColumn:
         return self._exact.format("-0e0" if expression == FLOAT_MINUS_ZERO else expression)
 
 
-def _exact_form(type_: str) -> str:
+def _exact_comparison_template(type_: str) -> str:
     match type_:
         case "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal":
             return "{0}"

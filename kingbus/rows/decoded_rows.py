@@ -11,10 +11,10 @@ from typing import Any, Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import table_id
 from kingbus.binlog.payload import PayloadReader, is_whole
-from kingbus.rows.json_values import decode_changes
+from kingbus.rows.json_values import decode_partial_json_update
 from kingbus.rows.layout import PARTIAL_JSON, ROW_EVENTS
 from kingbus.rows.row_values import decode_value
 from kingbus.rows.rows_events import decode_rows_event
@@ -23,9 +23,9 @@ from kingbus.rows.table_maps import ByteReader, MappedTable, decode_table_map
 ROWS_MAX: Final = 1000
 """The most rows that are shown for one event, which can have millions."""
 _UNPACKED_BYTES_MAX: Final = 64 << 20
-_CHECKSUM: Final = 4
+_CHECKSUM_BYTES: Final = 4
 
-Decoded = list[dict[str, Any]]
+DecodedRowChanges = list[dict[str, Any]]
 
 
 class RowDecoder:
@@ -36,30 +36,30 @@ class RowDecoder:
         self._is_mariadb = is_mariadb
         self._tables: dict[int, MappedTable] = {}
 
-    def decode(self, event: bytes) -> Decoded | None:
+    def decode(self, event: bytes) -> DecodedRowChanges | None:
         """Decode the changes of a row event, or return None for another kind of event.
 
         An event that cannot be decoded produces an item `{"error": ...}`.
         """
-        body = memoryview(event)[: len(event) - _CHECKSUM * self._crc]
+        body = memoryview(event)[: len(event) - _CHECKSUM_BYTES * self._crc]
         if event[4] == EventType.TRANSACTION_PAYLOAD:
             return self._decode_transaction(bytes(body))
-        return self._decode(body)
+        return self._decode_uncompressed_event(body)
 
-    def _decode_transaction(self, payload: bytes) -> Decoded:
+    def _decode_transaction(self, payload: bytes) -> DecodedRowChanges:
         """Decode the changes of a compressed transaction, within the same limits as for a single
         event.
         """
         reader, size = PayloadReader(), 0
-        shown: Decoded = []
+        shown: DecodedRowChanges = []
         try:
             for event in reader.take(payload):
                 size += len(event)
-                has_rows = event[4] in ROWS_TYPES
+                has_rows = event[4] in ROW_EVENT_TYPES
                 if size > _UNPACKED_BYTES_MAX or (has_rows and len(shown) >= ROWS_MAX):
                     return [*shown, {"error": "the rest of the transaction is not shown"}]
                 if is_whole(event):
-                    shown += self._decode(memoryview(event)) or ()
+                    shown += self._decode_uncompressed_event(memoryview(event)) or ()
                 elif has_rows:
                     shown.append({"error": "an event of the transaction is too large to be shown"})
         except MalformedEventError as error:
@@ -68,7 +68,7 @@ class RowDecoder:
             shown.append({"error": "the compressed transaction is truncated"})
         return shown
 
-    def _decode(self, body: memoryview) -> Decoded | None:
+    def _decode_uncompressed_event(self, body: memoryview) -> DecodedRowChanges | None:
         type_ = body[4]
         try:
             if type_ == EventType.TABLE_MAP:
@@ -81,27 +81,27 @@ class RowDecoder:
             if described is None:
                 lost = "the event that describes its table is before the first one shown"
                 return [{"error": lost}]
-            return _changes(body, described)
+            return _decode_row_changes(body, described)
         except MalformedEventError as error:
             return [{"error": str(error)}]
 
 
-def _changes(event: memoryview, table: MappedTable) -> Decoded:
+def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChanges:
     kind, is_partial, images, data = decode_rows_event(
         event, len(table.columns), bytes_max=_UNPACKED_BYTES_MAX
     )
     body = ByteReader(memoryview(data))
     has_columns = any(map(any, images))
-    shown: Decoded = []
+    shown: DecodedRowChanges = []
     left_out = 0
     # A row of defaults, in a minimal row image, has no columns and no bytes.
     while body.left or not (has_columns or shown):
         change: dict[str, Any] = {"change": kind, "schema": table.schema, "table": table.name}
         if kind == "update":
-            change["before"] = _image(body, table, images[0])
-            change["after"] = _image(body, table, images[1], may_be_partial=is_partial)
+            change["before"] = _decode_row_image(body, table, images[0])
+            change["after"] = _decode_row_image(body, table, images[1], may_be_partial=is_partial)
         else:
-            change["values"] = _image(body, table, images[0])
+            change["values"] = _decode_row_image(body, table, images[0])
         if len(shown) < ROWS_MAX:
             shown.append(change)
         else:
@@ -111,7 +111,7 @@ def _changes(event: memoryview, table: MappedTable) -> Decoded:
     return shown
 
 
-def _image(
+def _decode_row_image(
     body: ByteReader, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
 ) -> dict[str, Any]:
     """Decode one row image by column name. With `binlog_row_image=MINIMAL`, some columns are
@@ -130,7 +130,7 @@ def _image(
         if next(nulls):
             values[column.name] = None
         elif is_changes:
-            values[column.name] = decode_changes(body.take(body.number(4)))
+            values[column.name] = decode_partial_json_update(body.take(body.number(4)))
         else:
             values[column.name] = decode_value(column, body)
     return values

@@ -5,31 +5,34 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.rows.errors import InexactError
 
-Ask = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
+QueryFunction = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
 """A function that runs an SQL statement with `%s` placeholders and their arguments on a server, and
 returns the result rows.
 """
 
-_OF_TABLE: Final = "WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s"
-_TABLE: Final = f"SELECT TABLE_TYPE, ENGINE, VERSION() FROM information_schema.TABLES {_OF_TABLE}"
-_COLUMNS: Final = (
+_WHERE_TABLE_SQL: Final = "WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s"
+_TABLE_INFO_SQL: Final = (
+    f"SELECT TABLE_TYPE, ENGINE, VERSION() FROM information_schema.TABLES {_WHERE_TABLE_SQL}"
+)
+_COLUMN_DEFINITIONS_SQL: Final = (
     "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, IS_NULLABLE, EXTRA, CHARACTER_SET_NAME,"
     " CHARACTER_OCTET_LENGTH, COALESCE(DATETIME_PRECISION, NUMERIC_PRECISION), NUMERIC_SCALE,"
-    f" COLLATION_NAME FROM information_schema.COLUMNS {_OF_TABLE} ORDER BY ORDINAL_POSITION"
+    f" COLLATION_NAME FROM information_schema.COLUMNS {_WHERE_TABLE_SQL} ORDER BY ORDINAL_POSITION"
 )
-_EXPRESSIONS: Final = (
-    f"SELECT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE} AND COLUMN_NAME IS NULL"
+_FUNCTIONAL_INDEXES_SQL: Final = (
+    "SELECT INDEX_NAME FROM information_schema.STATISTICS "
+    f"{_WHERE_TABLE_SQL} AND COLUMN_NAME IS NULL"
 )
-_HASHES: Final = (
-    f"SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE}"
+_UNIQUE_HASH_INDEXES_SQL: Final = (
+    f"SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS {_WHERE_TABLE_SQL}"
     " AND INDEX_TYPE = 'HASH' AND NON_UNIQUE = 0"
 )
 # From MariaDB 10.10 on, COLLATIONS lacks the IDs of the collations that several character sets
 # share.
-_COLLATIONS: Final = (
+_COLLATION_IDS_SQL: Final = (
     "SELECT ID, CHARACTER_SET_NAME FROM information_schema.COLLATIONS /*M!101001 UNION SELECT ID,"
     " CHARACTER_SET_NAME FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY */"
 )
@@ -70,7 +73,9 @@ class Definition:
         return "unsigned" in self.declared.rpartition(")")[2]
 
 
-def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[Definition]:
+def definitions(
+    ask: QueryFunction, schema: str, name: str, *, is_mariadb: bool
+) -> list[Definition]:
     """Read a table's columns in order, with hidden columns last.
 
     The list is empty if the table does not exist. Raises InexactError if it is not an ordinary
@@ -83,15 +88,15 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
             for row in ask(statement, arguments)
         ]
 
-    tables = rows(_TABLE, schema, name)
+    tables = rows(_TABLE_INFO_SQL, schema, name)
     if not tables:
         return []
     kind, engine, version = tables[0]
     if kind != "BASE TABLE":
         raise InexactError(f"{schema}.{name} is not an ordinary table: its type is {kind}")
-    collations = rows(_COLLATIONS)
+    collations = rows(_COLLATION_IDS_SQL)
     found = []
-    for row in rows(_COLUMNS, schema, name):
+    for row in rows(_COLUMN_DEFINITIONS_SQL, schema, name):
         column, type_, declared, nullable, extra, charset, octets, precision, scale, collation = row
         charset = charset or "binary"
         words = (extra or "").upper().replace(",", " ").split()
@@ -111,10 +116,12 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
                 octets=int(octets or 0),
                 precision=int(precision or 0),
                 scale=None if scale is None else int(scale),
-                mysql_version=() if is_mariadb else version_of(version).series,
+                mysql_version=() if is_mariadb else parse_server_version(version).series,
             )
         )
     if engine != "MEMORY":  # The hash indexes of a MEMORY table need no hidden column.
-        hidden = rows(_HASHES if is_mariadb else _EXPRESSIONS, schema, name)
+        hidden = rows(
+            _UNIQUE_HASH_INDEXES_SQL if is_mariadb else _FUNCTIONAL_INDEXES_SQL, schema, name
+        )
         found += [Definition(name=index, type="", is_hidden=True) for (index,) in hidden]
     return found

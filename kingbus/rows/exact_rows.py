@@ -13,26 +13,26 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.header import BytesLike
-from kingbus.binlog.table_map import TRUNCATED
-from kingbus.rows.agreement import check_agreement
+from kingbus.binlog.table_map import TRUNCATED_EVENT_MESSAGE
+from kingbus.rows.agreement import check_table_map_matches
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.json_literals import json_literal
-from kingbus.rows.layout import PARTIAL_JSON, size_of
-from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
+from kingbus.rows.layout import PARTIAL_JSON, column_value_size
+from kingbus.rows.literals import VALUE_BYTES_MAX, column_literal_format
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import MappedTable
 
-ABSENT: Final = ""
-Image = list[str]
+UNLOGGED_VALUE: Final = ""
+RowImage = list[str]
 """A row image as a list with one SQL literal for each column, or an empty string for a column that
 was not logged. The same stored value always has the same literal.
 """
 
-_Values = list[bytes | None]
+_RawColumnValues = list[bytes | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,17 +42,19 @@ class Rows:
     """
 
     kind: str
-    before: list[Image]
-    after: list[Image]
+    before: list[RowImage]
+    after: list[RowImage]
 
 
-def stored_values(table: MappedTable, event: BytesLike) -> list[list[dict[int, bytes | None]]]:
+def split_raw_row_values(
+    table: MappedTable, event: BytesLike
+) -> list[list[dict[int, bytes | None]]]:
     """Cut a row event into the stored bytes of each value, which needs no definition.
 
     Returns the rows of each image that the event has: two lists for an update, and otherwise one.
     A row maps the numbers of its logged columns to their bytes. Raises MalformedEventError.
     """
-    sizes = [size_of(each.type, each.metadata) for each in table.columns]
+    sizes = [column_value_size(each.type, each.metadata) for each in table.columns]
     rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=VALUE_BYTES_MAX)
     documents = sum(each.type == FIELD_TYPE.JSON for each in table.columns)
     count, sides, _ = _split_into_values(rows, sizes, documents, [])
@@ -70,7 +72,7 @@ class ExactTable:
         Raises AlteredError or InexactError.
         """
         if mapping is None:
-            check_agreement(table, defined)
+            check_table_map_matches(table, defined)
         self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]
         present = range(len(self.columns))
         places = mapping.places if mapping else present
@@ -89,7 +91,7 @@ class ExactTable:
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined
         self._wideners = mapping.wideners if mapping else {}
-        self._formats = list(map(format_of, table.columns, self._defined))
+        self._formats = list(map(column_literal_format, table.columns, self._defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
     def default(self, place: int) -> str:
@@ -118,22 +120,26 @@ class ExactTable:
                 form = rows.kind, rows.is_partial, rows.present
                 alike.setdefault(form, []).append((number, rows))
             else:  # An event without row data, or with compressed rows, is decoded alone.
-                found[number] = self._decode(rows, [])
+                found[number] = self._decode_event_rows(rows, [])
         for group in alike.values():
             ends: list[int] = []
             data = b"".join(rows.data for _, rows in group)
-            whole, first, size = self._decode(group[0][1]._replace(data=data), ends), 0, 0
+            whole, first, size = (
+                self._decode_event_rows(group[0][1]._replace(data=data), ends),
+                0,
+                0,
+            )
             for number, rows in group:
                 size += len(rows.data)
                 own = slice(first, first := bisect_right(ends, size))
                 if ends[first - 1] != size:
-                    raise MalformedEventError(TRUNCATED)
+                    raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
                 found[number] = Rows(
                     kind=rows.kind, before=whole.before[own], after=whole.after[own]
                 )
         return [found[number] for number in range(len(events))]
 
-    def _decode(self, rows: RowsEvent, ends: list[int]) -> Rows:
+    def _decode_event_rows(self, rows: RowsEvent, ends: list[int]) -> Rows:
         """Decode an event's rows, and append the end offset of each to `ends`."""
         sizes = [each[:2] for each in self._formats]
         count, sides, partial = _split_into_values(rows, sizes, len(self._json), ends)
@@ -143,7 +149,10 @@ class ExactTable:
         images = []
         for side in sides:
             columns = [
-                self._literals(at, side[at]) if at in side else [ABSENT] * count for at in sources
+                self._format_column_literals(at, side[at])
+                if at in side
+                else [UNLOGGED_VALUE] * count
+                for at in sources
             ]
             images.append(list(map(list, zip(*columns, strict=True))))
         for row, at, literal in patched:
@@ -157,7 +166,10 @@ class ExactTable:
         )
 
     def _apply_partial_updates(
-        self, before: dict[int, _Values], after: dict[int, _Values], partial: dict[int, int]
+        self,
+        before: dict[int, _RawColumnValues],
+        after: dict[int, _RawColumnValues],
+        partial: dict[int, int],
     ) -> list[tuple[int, int, str]]:
         """Remove partial JSON updates from `after`, and return the row, column and full value of
         each.
@@ -169,19 +181,19 @@ class ExactTable:
                     continue
                 if at not in before or (former := before[at][row]) is None:
                     lack = "a partial JSON update whose row image lacks the former value"
-                    raise self._inexact(at, lack)
+                    raise self._make_inexact_value_error(at, lack)
                 try:
                     patched.append((row, at, json_literal(former, self._defined[at], changes)))
                 except InexactError as error:
-                    raise self._inexact(at, str(error)) from error
+                    raise self._make_inexact_value_error(at, str(error)) from error
                 after[at][row] = None
         return patched
 
-    def _literals(self, at: int, values: _Values) -> list[str]:
+    def _format_column_literals(self, at: int, values: _RawColumnValues) -> list[str]:
         try:
             literals = self._formats[at].write_all(values)
         except InexactError as error:
-            raise self._inexact(at, str(error)) from error
+            raise self._make_inexact_value_error(at, str(error)) from error
         for column, lost, refusal in self._mapping.lost_values if self._mapping else ():
             if column == at and any(map(lost.fullmatch, literals)):
                 raise AlteredError(refusal)
@@ -189,19 +201,19 @@ class ExactTable:
             return [each if each == NULL else widen(each) for each in literals]
         return literals
 
-    def _inexact(self, at: int, what: str) -> InexactError:
+    def _make_inexact_value_error(self, at: int, what: str) -> InexactError:
         return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")
 
 
 def _split_into_values(
     rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
-) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
+) -> tuple[int, list[dict[int, _RawColumnValues]], dict[int, int]]:
     """Split an event's rows into values.
 
     Return the number of rows, each image's values by column, and each row's bitmap of partial JSON
     updates.
     """
-    sides: list[dict[int, _Values]] = [
+    sides: list[dict[int, _RawColumnValues]] = [
         {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
     ]
     plans = [
@@ -221,7 +233,7 @@ def _split_into_values(
         while at < len(data):
             for has_options, null_bytes, steps in plans:
                 if has_options:
-                    partial[count], at = _partial_bits(data, at, documents)
+                    partial[count], at = _read_partial_json_bitmap(data, at, documents)
                 nulls = (
                     data[at] if null_bytes == 1 else number(data[at : at + null_bytes], "little")
                 )
@@ -239,13 +251,13 @@ def _split_into_values(
             count += 1
             ends.append(at)
     except IndexError:
-        raise MalformedEventError(TRUNCATED) from None
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE) from None
     if at > len(data):
-        raise MalformedEventError(TRUNCATED)
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     return count, sides, partial
 
 
-def _partial_bits(data: bytes, at: int, documents: int) -> tuple[int, int]:
+def _read_partial_json_bitmap(data: bytes, at: int, documents: int) -> tuple[int, int]:
     """Read the bitmap of the JSON columns that have partial updates, and return it with the next
     offset.
     """

@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Numbers
 
-_Bytes = npt.NDArray[np.uint8]
+_ByteArray = npt.NDArray[np.uint8]
 
 
 class ImageSizes:
@@ -36,13 +36,13 @@ class ImageSizes:
         fixed: dict[int, int] = {}
         for number, (size, prefix) in enumerate(there):
             if prefix:
-                self._parts.append((_size_tables(fixed), prefix, number))
+                self._parts.append((_build_size_lookup_tables(fixed), prefix, number))
                 fixed = {}
             else:
                 fixed[number] = size
-        self._parts.append((_size_tables(fixed), 0, 0))
+        self._parts.append((_build_size_lookup_tables(fixed), 0, 0))
 
-    def behind(self, data: _Bytes, places: Numbers) -> Numbers:
+    def behind(self, data: _ByteArray, places: Numbers) -> Numbers:
         """Return the end offsets of the row images that begin at the offsets `places`."""
         nulls = [data[places + at] for at in range(self._null_bytes)]
         places = places + self._null_bytes
@@ -59,7 +59,7 @@ class ImageSizes:
         return np.minimum(places, len(data))
 
 
-def _size_tables(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
+def _build_size_lookup_tables(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
     """Build, for each relevant byte of the NULL bitmap, a table from its value to the columns'
     total size.
     """

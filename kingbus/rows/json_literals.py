@@ -14,20 +14,30 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
-from kingbus.rows.json_values import Opaque, Unsigned, decode_changes, decode_json, opaque_text
+from kingbus.rows.json_values import (
+    Opaque,
+    Unsigned,
+    decode_json,
+    decode_partial_json_update,
+    format_opaque_json_value,
+)
 
-_PARSED_AS_UNSIGNED: Final = 1 << 32
-_is_short: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
+_PARSED_AS_UNSIGNED_MIN: Final = 1 << 32
+_is_parsed_exactly: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
 """Matches numbers of up to 15 digits without an exponent, which the server parses exactly."""
-_is_plain: Final = re.compile(r'[ !"#$&()+-\[\]-~]*').fullmatch
-_to_text: Final = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode
-_STEP: Final = re.compile(r'\.("(?:[^"\\]|\\.)*")|\.([^.\["]+)|\[(\d+)\]|\[last(?:-(\d+))?\]')
-_CASTS: Final = {
+_needs_no_escaping: Final = re.compile(r'[ !"#$&()+-\[\]-~]*').fullmatch
+_encode_json_text: Final = json.JSONEncoder(
+    ensure_ascii=False, sort_keys=True, separators=(",", ":")
+).encode
+_JSON_PATH_STEP_PATTERN: Final = re.compile(
+    r'\.("(?:[^"\\]|\\.)*")|\.([^.\["]+)|\[(\d+)\]|\[last(?:-(\d+))?\]'
+)
+_CAST_TYPES_BY_FIELD_TYPE: Final = {
     FIELD_TYPE.DATE: "DATE",
     FIELD_TYPE.DATETIME: "DATETIME(6)",
     FIELD_TYPE.TIME: "TIME(6)",
 }
-_COLUMN_TYPES: Final = {
+_JSON_TABLE_COLUMN_TYPES: Final = {
     FIELD_TYPE.TIMESTAMP: "TIMESTAMP(6)",
     FIELD_TYPE.BIT: "BIT({bits})",
     FIELD_TYPE.STRING: "BINARY({size})",
@@ -56,9 +66,9 @@ def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
     InexactError.
     """
     document = decode_json(raw, is_typed=True)
-    for change in decode_changes(changes, is_typed=True) if changes else ():
+    for change in decode_partial_json_update(changes, is_typed=True) if changes else ():
         try:
-            document = _apply_change(document, change)
+            document = _apply_partial_json_update(document, change)
         except (LookupError, ValueError) as error:
             raise InexactError(
                 f"a partial JSON update at {change['path']} that does not fit the former value"
@@ -67,31 +77,31 @@ def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
     return f"CAST({built} AS JSON)" if built else _cast_from_text(document)
 
 
-def _string(text: str) -> str:
-    return f"'{text}'" if _is_plain(text) else f"_utf8mb4 X'{text.encode().hex()}'"
+def _string_literal(text: str) -> str:
+    return f"'{text}'" if _needs_no_escaping(text) else f"_utf8mb4 X'{text.encode().hex()}'"
 
 
 def _cast_from_text(value: Any) -> str:
-    return f"CAST({_string(_to_text(value))} AS JSON)"
+    return f"CAST({_string_literal(_encode_json_text(value))} AS JSON)"
 
 
 def _typed_expression(value: Any, defined: Definition) -> str:
     """Build an SQL expression for a JSON value, or return "" if JSON text represents it exactly."""
     match value:
         case dict() | list():
-            return _container(value, defined)
+            return _object_or_array_sql(value, defined)
         case Unsigned():
-            return "" if value >= _PARSED_AS_UNSIGNED else f"CAST({value} AS UNSIGNED)"
+            return "" if value >= _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS UNSIGNED)"
         case int():
-            return "" if value < _PARSED_AS_UNSIGNED else f"CAST({value} AS SIGNED)"
+            return "" if value < _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS SIGNED)"
         case float():
-            return "" if _is_short(repr(value)) else double_literal(value)
+            return "" if _is_parsed_exactly(repr(value)) else double_literal(value)
         case Opaque():
-            return _opaque(value, defined)
+            return _opaque_value_sql(value, defined)
     return ""
 
 
-def _container(value: dict[str, Any] | list[Any], defined: Definition) -> str:
+def _object_or_array_sql(value: dict[str, Any] | list[Any], defined: Definition) -> str:
     keys = sorted(value) if isinstance(value, dict) else []
     members = [value[key] for key in keys] if isinstance(value, dict) else value
     parts = [_typed_expression(each, defined) for each in members]
@@ -100,12 +110,12 @@ def _container(value: dict[str, Any] | list[Any], defined: Definition) -> str:
     parts = [part or _cast_from_text(each) for part, each in zip(parts, members, strict=True)]
     if not keys:
         return f"JSON_ARRAY({','.join(parts)})"
-    pairs = (f"{_string(key)},{part}" for key, part in zip(keys, parts, strict=True))
+    pairs = (f"{_string_literal(key)},{part}" for key, part in zip(keys, parts, strict=True))
     return f"JSON_OBJECT({','.join(pairs)})"
 
 
-def _opaque(value: Opaque, defined: Definition) -> str:
-    text, binary = opaque_text(value), f"_binary X'{value.data.hex()}'"
+def _opaque_value_sql(value: Opaque, defined: Definition) -> str:
+    text, binary = format_opaque_json_value(value), f"_binary X'{value.data.hex()}'"
     if value.type == FIELD_TYPE.VARCHAR:
         return binary
     if value.type == FIELD_TYPE.BIT and defined.has_bit_literals:
@@ -114,10 +124,12 @@ def _opaque(value: Opaque, defined: Definition) -> str:
         return text if "." in text else f"CAST({text} AS DECIMAL(65))"
     # Servers before MySQL 9.7 alter TIME values of 32 hours and more when casting them to JSON.
     is_long = value.type == FIELD_TYPE.TIME and abs(int(text.partition(":")[0])) >= 32
-    if value.type in _CASTS and not (is_long and defined.mysql_version < (9, 7)):
-        return f"CAST('{text}' AS {_CASTS[value.type]})"
-    if value.type in _COLUMN_TYPES and defined.mysql_version >= (8,):
-        declared = _COLUMN_TYPES[value.type].format(size=len(value.data), bits=8 * len(value.data))
+    if value.type in _CAST_TYPES_BY_FIELD_TYPE and not (is_long and defined.mysql_version < (9, 7)):
+        return f"CAST('{text}' AS {_CAST_TYPES_BY_FIELD_TYPE[value.type]})"
+    if value.type in _JSON_TABLE_COLUMN_TYPES and defined.mysql_version >= (8,):
+        declared = _JSON_TABLE_COLUMN_TYPES[value.type].format(
+            size=len(value.data), bits=8 * len(value.data)
+        )
         given = f"'{text}'" if value.type == FIELD_TYPE.TIMESTAMP else binary
         if value.type == FIELD_TYPE.BIT:
             given = str(int.from_bytes(value.data))
@@ -128,7 +140,7 @@ def _opaque(value: Opaque, defined: Definition) -> str:
     raise InexactError(f"JSON with a value that this server's SQL cannot write: {text[:40]}")
 
 
-def _apply_change(document: Any, change: dict[str, Any]) -> Any:
+def _apply_partial_json_update(document: Any, change: dict[str, Any]) -> Any:
     """Apply one partial update to a document. Raises LookupError or ValueError if it does not
     fit.
     """
@@ -137,7 +149,7 @@ def _apply_change(document: Any, change: dict[str, Any]) -> Any:
     place: Any = 0
     path, at = change["path"], len("$")
     while at < len(path):
-        step = _STEP.match(path, at)
+        step = _JSON_PATH_STEP_PATTERN.match(path, at)
         if step is None:
             raise ValueError(path)
         quoted, word, index, from_end = step.groups()

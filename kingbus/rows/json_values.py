@@ -12,12 +12,12 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.rows.table_maps import ByteReader
-from kingbus.rows.times import clock_text, datetime_text, decode_decimal
+from kingbus.rows.times import decode_decimal, format_packed_datetime, format_packed_time
 
 # Limit the nesting of JSON documents to the same depth as the MySQL server does.
-_DEPTH_MAX: Final = 100
+_JSON_NESTING_DEPTH_MAX: Final = 100
 _SMALL_OBJECT, _LARGE_OBJECT, _SMALL_ARRAY, _LARGE_ARRAY, _LITERAL = range(5)
-_INTEGERS: Final = {
+_INTEGER_SIZES_AND_SIGNS: Final = {
     5: (2, True),
     6: (2, False),
     7: (4, True),
@@ -26,8 +26,8 @@ _INTEGERS: Final = {
     10: (8, False),
 }
 _DOUBLE, _STRING, _OPAQUE = 11, 12, 15
-_LITERALS: Final = {0: None, 1: True, 2: False}
-_OPERATIONS: Final = {0: "replace", 1: "insert", 2: "remove"}
+_JSON_LITERALS_BY_CODE: Final = {0: None, 1: True, 2: False}
+_PARTIAL_UPDATE_OPERATIONS: Final = {0: "replace", 1: "insert", 2: "remove"}
 
 
 class Unsigned(int):
@@ -51,12 +51,14 @@ def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
     if not data:
         return None  # An UPDATE IGNORE may leave an empty value, which stands for JSON null.
     try:
-        return _value(data[0], memoryview(data)[1:], _DEPTH_MAX, is_typed=is_typed)
+        return _decode_json_value(
+            data[0], memoryview(data)[1:], _JSON_NESTING_DEPTH_MAX, is_typed=is_typed
+        )
     except (IndexError, struct.error, ValueError, KeyError) as error:
         raise MalformedEventError(f"a JSON value that cannot be read: {error}") from error
 
 
-def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any]]:
+def decode_partial_json_update(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any]]:
     """Decode the changes of a partial JSON update, each with `op`, `path` and, unless removed,
     `value`.
     """
@@ -65,7 +67,7 @@ def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any
     while parts.left:
         operation = parts.number(1)
         change: dict[str, Any] = {
-            "op": _OPERATIONS.get(operation, str(operation)),
+            "op": _PARTIAL_UPDATE_OPERATIONS.get(operation, str(operation)),
             "path": parts.take(parts.packed()).decode(errors="replace"),
         }
         if change["op"] != "remove":
@@ -74,15 +76,15 @@ def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any
     return changes
 
 
-def _value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
+def _decode_json_value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
     if not depth:
-        raise ValueError(f"more than {_DEPTH_MAX} levels")
+        raise ValueError(f"more than {_JSON_NESTING_DEPTH_MAX} levels")
     if type_ <= _LARGE_ARRAY:
-        return _container(type_, data, depth, is_typed=is_typed)
+        return _decode_object_or_array(type_, data, depth, is_typed=is_typed)
     if type_ == _LITERAL:
-        return _LITERALS[data[0]]
-    if type_ in _INTEGERS:
-        size, is_signed = _INTEGERS[type_]
+        return _JSON_LITERALS_BY_CODE[data[0]]
+    if type_ in _INTEGER_SIZES_AND_SIGNS:
+        size, is_signed = _INTEGER_SIZES_AND_SIGNS[type_]
         number = int.from_bytes(data[:size], "little", signed=is_signed)
         return Unsigned(number) if is_typed and not is_signed else number
     if type_ == _DOUBLE:
@@ -91,7 +93,7 @@ def _value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
         return str(_length_prefixed_bytes(data), "utf-8")
     if type_ == _OPAQUE:
         opaque = Opaque(data[0], bytes(_length_prefixed_bytes(data[1:])))
-        text = opaque_text(opaque)
+        text = format_opaque_json_value(opaque)
         is_number = opaque.type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
         return opaque if is_typed else float(text) if is_number else text
     raise ValueError(f"type {type_}")
@@ -110,7 +112,7 @@ def _length_prefixed_bytes(data: memoryview) -> memoryview:
     return data[at : at + size]
 
 
-def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
+def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
     """Decode an object or array, stored as count, size, key offsets, and value types and
     offsets.
     """
@@ -133,27 +135,27 @@ def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> A
     for _ in range(count):
         inner = number(at, 1)
         # Small values are stored inline instead of at an offset.
-        is_here = inner == _LITERAL or _INTEGERS.get(inner, (9, False))[0] <= width
+        is_here = inner == _LITERAL or _INTEGER_SIZES_AND_SIGNS.get(inner, (9, False))[0] <= width
         start = at + 1 if is_here else number(at + 1)
-        values.append(_value(inner, data[start:], depth - 1, is_typed=is_typed))
+        values.append(_decode_json_value(inner, data[start:], depth - 1, is_typed=is_typed))
         at += 1 + width
     return dict(zip(keys, values, strict=True)) if is_object else values
 
 
-def opaque_text(value: Opaque) -> str:
+def format_opaque_json_value(value: Opaque) -> str:
     """Format an opaque JSON value as a server prints it."""
     type_, data = value
     match type_:
         case FIELD_TYPE.NEWDECIMAL:
             return decode_decimal(data[0], data[1], ByteReader(memoryview(data)[2:]))
         case FIELD_TYPE.DATE:
-            return datetime_text(int.from_bytes(data, "little") >> 24)[:10]
+            return format_packed_datetime(int.from_bytes(data, "little") >> 24)[:10]
         case FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
             whole, fraction = divmod(int.from_bytes(data, "little"), 1 << 24)
-            return f"{datetime_text(whole)}.{fraction:06d}"
+            return f"{format_packed_datetime(whole)}.{fraction:06d}"
         case FIELD_TYPE.TIME:
             packed = int.from_bytes(data, "little", signed=True)
             whole, fraction = divmod(abs(packed), 1 << 24)
-            return f"{'-' if packed < 0 else ''}{clock_text(whole)}.{fraction:06d}"
+            return f"{'-' if packed < 0 else ''}{format_packed_time(whole)}.{fraction:06d}"
         case _:
             return f"base64:type{type_}:{base64.b64encode(data).decode()}"

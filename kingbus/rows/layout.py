@@ -8,8 +8,8 @@ from typing import Final, TypeAlias
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_TYPE_AT, BytesLike
-from kingbus.binlog.table_map import BODY_AT, TRUNCATED, packed
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, BytesLike
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET, TRUNCATED_EVENT_MESSAGE, packed
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 ROW_EVENTS: Final[dict[int, str]] = {
@@ -30,50 +30,54 @@ ROW_EVENTS: Final[dict[int, str]] = {
 """The kind of change (insert, update or delete) that each type of binlog row event makes."""
 COMPRESSED: Final = range(EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1)
 """The types of MariaDB's compressed row events, which it writes with `log_bin_compress`."""
-PARTIAL: Final = int(EventType.PARTIAL_UPDATE_ROWS)
+PARTIAL_UPDATE_EVENT_TYPE: Final = int(EventType.PARTIAL_UPDATE_ROWS)
 PARTIAL_JSON: Final = 1
 """The option flag of a partial update that announces a bitmap of the JSON columns."""
-_WITHOUT_EXTRA_DATA: Final = frozenset(
+_V1_ROW_EVENT_TYPES: Final = frozenset(
     {EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1}
     | {EventType.WRITE_ROWS_COMPRESSED_V1, EventType.UPDATE_ROWS_COMPRESSED_V1}
     | {EventType.DELETE_ROWS_COMPRESSED_V1}
 )
 
-_FIXED: Final = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 3, 10: 3, 13: 1, 14: 3}
+_FIXED_SIZES_BY_TYPE: Final = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 3, 10: 3, 13: 1, 14: 3}
 """The size in bytes of each fixed-size column type: integers, floats and dates."""
-_TIMES: Final = {17: 4, 18: 5, 19: 3}
+_TIME_SIZES_BY_TYPE: Final = {17: 4, 18: 5, 19: 3}
 """The sizes in bytes of TIMESTAMP2, DATETIME2 and TIME2, without their fractions."""
-_OLD_TIMES: Final = {7: (4, 5, 5, 6, 6, 7, 7), 11: (3, 4, 4, 5, 5, 5, 6), 12: (8, 6, 6, 7, 7, 7, 8)}
+_OLD_TIME_SIZES_BY_TYPE: Final = {
+    7: (4, 5, 5, 6, 6, 7, 7),
+    11: (3, 4, 4, 5, 5, 5, 6),
+    12: (8, 6, 6, 7, 7, 7, 8),
+}
 """The sizes of TIMESTAMP, TIME and DATETIME in MariaDB 5.3's format, by the number of fraction
 digits.
 """
-_VARCHARS: Final = frozenset({15, 253, 141})
-_BLOBS: Final = frozenset({249, 250, 251, 252, 255, 245, 242, 140})
+_VARCHAR_TYPE_CODES: Final = frozenset({15, 253, 141})
+_BLOB_TYPE_CODES: Final = frozenset({249, 250, 251, 252, 255, 245, 242, 140})
 """The BLOB types, GEOMETRY, JSON, VECTOR and MariaDB's compressed BLOB. Their metadata is the size
 of their length prefix.
 """
 _BIT, _ENUM, _SET, _DECIMAL, _STRING = 16, 247, 248, 246, 254
-DIGIT_BYTES: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
+DECIMAL_BYTES_BY_DIGITS: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
 """The number of bytes that store N digits of a decimal, indexed by N. Nine digits take four
 bytes.
 """
 
-Size: TypeAlias = tuple[int, int]
+ColumnValueSize: TypeAlias = tuple[int, int]
 """A value's fixed size in bytes and the size of its length prefix, one of which is 0."""
 
 
-def head_of(event: BytesLike) -> tuple[int, range]:
+def parse_row_event_header(event: BytesLike) -> tuple[int, range]:
     """Read the head of a row event: the number of columns, and the offsets of its bitmaps.
 
     There is a bitmap for each image of a row. The range's step is their size, and the rows begin at
     its stop, which a truncated event does not reach. Raises MalformedEventError.
     """
-    type_, at = event[EVENT_TYPE_AT], BODY_AT
-    if type_ not in _WITHOUT_EXTRA_DATA:
+    type_, at = event[EVENT_TYPE_OFFSET], ROW_EVENT_BODY_OFFSET
+    if type_ not in _V1_ROW_EVENT_TYPES:
         # The length of the extra data includes its own two bytes.
         extra = int.from_bytes(event[at : at + 2], "little")
         if extra < 2:
-            raise MalformedEventError(TRUNCATED)
+            raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         at += extra
     width, at = packed(event, at)
     if not width:
@@ -91,27 +95,29 @@ def char_bytes(metadata: int) -> int:
 
 
 @lru_cache(maxsize=4096)
-def size_of(type_: int, metadata: int, digits: int = 0) -> Size:
+def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValueSize:
     """Return the fixed size or the prefix size of a column's values. Raises MalformedEventError.
 
     `digits` is the number of fraction digits of an old-format time column, which a table map does
     not show.
     """
     second, first = divmod(metadata, 0x100)
-    if type_ in _FIXED:
-        return _FIXED[type_], 0
-    if type_ in _TIMES:
-        return _TIMES[type_] + (first + 1) // 2, 0
-    if type_ in _OLD_TIMES:
-        return _OLD_TIMES[type_][digits], 0
-    if type_ in _VARCHARS:
+    if type_ in _FIXED_SIZES_BY_TYPE:
+        return _FIXED_SIZES_BY_TYPE[type_], 0
+    if type_ in _TIME_SIZES_BY_TYPE:
+        return _TIME_SIZES_BY_TYPE[type_] + (first + 1) // 2, 0
+    if type_ in _OLD_TIME_SIZES_BY_TYPE:
+        return _OLD_TIME_SIZES_BY_TYPE[type_][digits], 0
+    if type_ in _VARCHAR_TYPE_CODES:
         return 0, 2 if second else 1
-    if type_ in _BLOBS:
+    if type_ in _BLOB_TYPE_CODES:
         return 0, first
     if type_ == _BIT:
         return second + (first > 0), 0
     if type_ == _DECIMAL:
-        return sum(part // 9 * 4 + DIGIT_BYTES[part % 9] for part in (first - second, second)), 0
+        return sum(
+            part // 9 * 4 + DECIMAL_BYTES_BY_DIGITS[part % 9] for part in (first - second, second)
+        ), 0
     if type_ in {_ENUM, _SET} or (type_ == _STRING and first in {_ENUM, _SET}):
         return second, 0
     if type_ == _STRING:

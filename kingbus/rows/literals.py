@@ -16,10 +16,10 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.json_literals import double_literal, json_literal
-from kingbus.rows.layout import size_of
-from kingbus.rows.sessions import FLOAT_MINUS_ZERO, LAX_MARK, NULL
+from kingbus.rows.layout import column_value_size
+from kingbus.rows.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_MARK, NULL
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column
-from kingbus.rows.time_literals import TIME_TYPES, Write, time_writer
+from kingbus.rows.time_literals import TIME_TYPES, Write, make_time_formatter
 from kingbus.rows.times import decimal_layout
 
 VALUE_BYTES_MAX: Final = 1 << 30
@@ -27,22 +27,22 @@ VALUE_BYTES_MAX: Final = 1 << 30
 `max_allowed_packet` that a server allows.
 """
 
-_INTEGER_CODES: Final = {
+_STRUCT_CODES_BY_TYPE: Final = {
     FIELD_TYPE.TINY: "b",
     FIELD_TYPE.SHORT: "h",
     FIELD_TYPE.INT24: "",
     FIELD_TYPE.LONG: "i",
     FIELD_TYPE.LONGLONG: "q",
 }
-_PLAIN: Final = frozenset(
+_UNCOMPRESSED_STRING_TYPES: Final = frozenset(
     {FIELD_TYPE.STRING, FIELD_TYPE.VARCHAR, FIELD_TYPE.BLOB, FIELD_TYPE.GEOMETRY, VECTOR}
 )
-_ALWAYS_HEX: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
-_is_plain: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
+_HEX_ONLY_CHARSETS: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
+_needs_no_escaping: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
 # Bind `int.from_bytes` to a module-level name, because looking the method up costs as much as
 # calling it.
-_number: Final = int.from_bytes
-_ZLIB: Final = 8
+_int_from_bytes: Final = int.from_bytes
+_ZLIB_COMPRESSION_METHOD: Final = 8
 
 
 class Format(NamedTuple):
@@ -66,76 +66,78 @@ class Format(NamedTuple):
         return [NULL if raw is None else write(raw) for raw in values]
 
 
-def format_of(column: Column, defined: Definition) -> Format:
+def column_literal_format(column: Column, defined: Definition) -> Format:
     """Return the size of a column's values in a row event, with a function that formats them as SQL
     literals.
 
     Both this function and the returned function may raise InexactError.
     """
     digits = (column.metadata or defined.precision) if column.type in TIME_TYPES else 0
-    write = _writer(column, defined, digits)
-    code = _INTEGER_CODES.get(column.type, "")
-    size, prefix = size_of(column.type, column.metadata, digits)
+    write = _make_literal_formatter(column, defined, digits)
+    code = _STRUCT_CODES_BY_TYPE.get(column.type, "")
+    size, prefix = column_value_size(column.type, column.metadata, digits)
     return Format(size, prefix, write, code.upper() if defined.is_unsigned else code)
 
 
-def _writer(column: Column, defined: Definition, digits: int) -> Write:
-    if column.type in _INTEGER_CODES:
-        return _unsigned if defined.is_unsigned else _signed
+def _make_literal_formatter(column: Column, defined: Definition, digits: int) -> Write:
+    if column.type in _STRUCT_CODES_BY_TYPE:
+        return _format_unsigned_integer if defined.is_unsigned else _format_signed_integer
     if column.type in TIME_TYPES:
-        return time_writer(column, digits)
+        return make_time_formatter(column, digits)
     match column.type:
         case FIELD_TYPE.FLOAT | FIELD_TYPE.DOUBLE:
-            return _float_writer(
+            return _make_float_formatter(
                 struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d"), defined
             )
         case FIELD_TYPE.NEWDECIMAL:
             return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1]
         case FIELD_TYPE.BIT:
-            return lambda raw: str(_number(raw))
+            return lambda raw: str(_int_from_bytes(raw))
         case FIELD_TYPE.YEAR:
             return lambda raw: str(raw[0] and raw[0] + 1900)
         case FIELD_TYPE.ENUM | FIELD_TYPE.SET:
-            return _enum if column.type == FIELD_TYPE.ENUM else _unsigned
-    return _string_writer(column, defined)
+            return (
+                _format_enum_literal if column.type == FIELD_TYPE.ENUM else _format_unsigned_integer
+            )
+    return _make_string_formatter(column, defined)
 
 
-def _string_writer(column: Column, defined: Definition) -> Write:
-    write = _hex if defined.charset in _ALWAYS_HEX else _text
+def _make_string_formatter(column: Column, defined: Definition) -> Write:
+    write = _format_hex_literal if defined.charset in _HEX_ONLY_CHARSETS else _format_text_literal
     if column.type == FIELD_TYPE.JSON:
         return lambda raw: json_literal(raw, defined)
     if column.type == FIELD_TYPE.STRING and defined.charset == "binary":
         size = column.char_bytes
         # A BINARY value is logged without its trailing zero bytes.
-        return lambda raw: _hex(raw.ljust(size, b"\0"))
+        return lambda raw: _format_hex_literal(raw.ljust(size, b"\0"))
     if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
-        return lambda raw: write(_uncompressed(raw))
-    if column.type not in _PLAIN:
+        return lambda raw: write(_decompress_column_value(raw))
+    if column.type not in _UNCOMPRESSED_STRING_TYPES:
         raise InexactError(f"column {defined.name} is of the unknown type {column.type}")
     return write
 
 
-def _signed(raw: bytes) -> str:
-    return str(_number(raw, "little", signed=True))
+def _format_signed_integer(raw: bytes) -> str:
+    return str(_int_from_bytes(raw, "little", signed=True))
 
 
-def _unsigned(raw: bytes) -> str:
-    return str(_number(raw, "little"))
+def _format_unsigned_integer(raw: bytes) -> str:
+    return str(_int_from_bytes(raw, "little"))
 
 
-def _enum(raw: bytes) -> str:
-    return _unsigned(raw) if any(raw) else "0" + LAX_MARK
+def _format_enum_literal(raw: bytes) -> str:
+    return _format_unsigned_integer(raw) if any(raw) else "0" + NON_STRICT_VALUE_MARK
 
 
-def _hex(raw: bytes) -> str:
+def _format_hex_literal(raw: bytes) -> str:
     return f"X'{raw.hex()}'"
 
 
-def _text(raw: bytes) -> str:
-    return f"'{raw.decode()}'" if _is_plain(raw) else f"X'{raw.hex()}'"
+def _format_text_literal(raw: bytes) -> str:
+    return f"'{raw.decode()}'" if _needs_no_escaping(raw) else f"X'{raw.hex()}'"
 
 
-def _float_writer(layout: struct.Struct, defined: Definition) -> Write:
+def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
     """Return a function that formats FLOAT or DOUBLE values.
 
     A FLOAT is written as the double that it equals, so that nothing is rounded twice.
@@ -162,12 +164,12 @@ def _float_writer(layout: struct.Struct, defined: Definition) -> Write:
         rounded = whole + round((value - whole) * unit) / unit
         if layout.pack(max(-largest, min(rounded, largest))) != raw:
             raise InexactError(f"the number {value!r}, which the server would round")
-        return literal + LAX_MARK if abs(rounded) > largest else literal
+        return literal + NON_STRICT_VALUE_MARK if abs(rounded) > largest else literal
 
     return write
 
 
-def _uncompressed(raw: bytes) -> bytes:
+def _decompress_column_value(raw: bytes) -> bytes:
     """Decompress a value of one of MariaDB's compressed columns.
 
     The first byte encodes the method, whether zlib's header is omitted, and the length of the size
@@ -176,8 +178,8 @@ def _uncompressed(raw: bytes) -> bytes:
     if not raw or not raw[0]:
         return raw[1:]
     begin = 1 + (raw[0] & 7)
-    size = _number(raw[1:begin])
-    if raw[0] >> 4 != _ZLIB or size > VALUE_BYTES_MAX:
+    size = _int_from_bytes(raw[1:begin])
+    if raw[0] >> 4 != _ZLIB_COMPRESSION_METHOD or size > VALUE_BYTES_MAX:
         raise InexactError("a compressed value that is too large or not made by zlib")
     try:
         window = -zlib.MAX_WBITS if raw[0] & 8 else zlib.MAX_WBITS

@@ -10,23 +10,29 @@ from typing import Final, TypeAlias
 import numpy as np
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, TableMap, packed, uncompressed
+from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, TableMap, decompress_mariadb_data, packed
 from kingbus.rows.image_sizes import ImageSizes
-from kingbus.rows.layout import COMPRESSED, PARTIAL, PARTIAL_JSON, head_of, size_of
+from kingbus.rows.layout import (
+    COMPRESSED,
+    PARTIAL_JSON,
+    PARTIAL_UPDATE_EVENT_TYPE,
+    column_value_size,
+    parse_row_event_header,
+)
 
-_JSON: Final = 245
+_JSON_TYPE_CODE: Final = 245
 
 MANY: Final = 8
 """The number of events from which counting all of them together with numpy is faster."""
 
-_Step = tuple[int, int]
+_SkipAndPrefixSizes = tuple[int, int]
 """One step in skipping over a row image: the number of fixed-size bytes to skip, and the size of
 the length prefix that follows them, or 0 if none follows.
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _Body:
+class _RowEventBody:
     """An event whose rows begin at the offset `at`, with the column bitmap of each row image."""
 
     event: bytes
@@ -35,11 +41,11 @@ class _Body:
     is_partial: bool
 
 
-Form: TypeAlias = tuple[tuple[_Step, ...], bytes]
+RowImageLayout: TypeAlias = tuple[tuple[_SkipAndPrefixSizes, ...], bytes]
 """The column sizes of a table, and the bitmap of an image's columns. Only images of equal form can
 be compared.
 """
-Values: TypeAlias = dict[int, bytes | None]
+RawValuesByColumn: TypeAlias = dict[int, bytes | None]
 """The bytes of an image's values without their lengths, by column; None for NULL."""
 
 
@@ -51,7 +57,7 @@ class Images:
     by which a later event would find the rows, or is None if those are unknown.
     """
 
-    form: Form
+    form: RowImageLayout
     found_by: list[int]
     afterwards: list[int] | None
 
@@ -65,16 +71,16 @@ class TableRows:
         self.schema = table.schema.decode(errors="replace")
         self.name = table.name.decode(errors="replace")
         self.types = list(table.columns())
-        self._columns = [size_of(type_, metadata) for type_, metadata in self.types]
+        self._columns = [column_value_size(type_, metadata) for type_, metadata in self.types]
         self._last_columns = 0xFF >> (-len(table.types) % 8)
         """The bits of the last byte of a bitmap that belong to columns; the others may be set."""
-        self._json_columns = table.types.count(_JSON)
-        self._steps: dict[tuple[bytes, bytes], list[_Step]] = {}
+        self._json_columns = table.types.count(_JSON_TYPE_CODE)
+        self._steps: dict[tuple[bytes, bytes], list[_SkipAndPrefixSizes]] = {}
 
     def count(self, events: Sequence[bytes]) -> int:
         """Count the rows of events without their checksums. Raises MalformedEventError."""
         try:
-            bodies = [self._body_of(event) for event in events]
+            bodies = [self._parse_row_event_body(event) for event in events]
             first = bodies[0]
             if (
                 len(bodies) >= MANY
@@ -82,7 +88,7 @@ class TableRows:
                 and any(map(any, first.images))
                 and all(body.images == first.images for body in bodies)
             ):
-                return self._count_together(bodies)
+                return self._count_rows_with_numpy(bodies)
             return sum(map(self._count, bodies))
         except IndexError:
             raise MalformedEventError("a row event that does not fit its table") from None
@@ -90,8 +96,8 @@ class TableRows:
     def images(self, event: bytes) -> Images:
         """Hash the rows of an event without its checksum. Raises MalformedEventError."""
         try:
-            body = self._body_of(event)
-            first, *second = self._hashes(body)
+            body = self._parse_row_event_body(event)
+            first, *second = self._hash_row_images(body)
         except IndexError:
             raise MalformedEventError("a row event that does not fit its table") from None
         found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
@@ -106,26 +112,26 @@ class TableRows:
         form = tuple(self._columns), body.images[0]
         return Images(form=form, found_by=first, afterwards=afterwards)
 
-    def values(self, event: bytes, *, afterwards: bool = False) -> list[Values]:
+    def values(self, event: bytes, *, afterwards: bool = False) -> list[RawValuesByColumn]:
         """Return the raw column values of each row in an event. By default they come from the first
         row image. With `afterwards`, they come from the image by which a later event would identify
         the row.
         """
-        body = self._body_of(event)
-        data, at, found = body.event, body.at, list[Values]()
+        body = self._parse_row_event_body(event)
+        data, at, found = body.event, body.at, list[RawValuesByColumn]()
         wanted = int(afterwards and body.images[:1] == body.images[1:])
         bits = int.from_bytes(body.images[0], "little")
         columns = [each for each in enumerate(self._columns) if bits >> each[0] & 1]
         while at < len(data):
             for number, present in enumerate(body.images):
                 if number and body.is_partial:
-                    at = self._options_end(data, at)
+                    at = self._skip_partial_update_options(data, at)
                 if number == wanted:
-                    found.append(_values(data, at, columns))
-                at = self._image_end(data, at, present)
+                    found.append(_read_raw_values(data, at, columns))
+                at = self._find_row_image_end(data, at, present)
         return found
 
-    def _hashes(self, body: "_Body") -> list[list[int]]:
+    def _hash_row_images(self, body: "_RowEventBody") -> list[list[int]]:
         """Hash the rows, in one list per image. Unused NULL bits are ignored, as servers differ."""
         event, at = body.event, body.at
         found: list[list[int]] = [[] for _ in body.images]
@@ -133,8 +139,8 @@ class TableRows:
         while at < len(event) and any(widths):
             for number, (present, width) in enumerate(zip(body.images, widths, strict=True)):
                 if number and body.is_partial:
-                    at = self._options_end(event, at)
-                values, end = at + (width + 7) // 8, self._image_end(event, at, present)
+                    at = self._skip_partial_update_options(event, at)
+                values, end = at + (width + 7) // 8, self._find_row_image_end(event, at, present)
                 nulls = int.from_bytes(event[at:values], "little") & ((1 << width) - 1)
                 found[number].append(hash((nulls, event[values:end])))
                 at = end
@@ -142,8 +148,8 @@ class TableRows:
             raise IndexError
         return found
 
-    def _body_of(self, event: bytes) -> "_Body":
-        type_, (width, bitmaps) = event[4], head_of(event)
+    def _parse_row_event_body(self, event: bytes) -> "_RowEventBody":
+        type_, (width, bitmaps) = event[4], parse_row_event_header(event)
         if width != len(self._columns):
             raise MalformedEventError(f"{width} columns, and the table has {len(self._columns)}")
         images, at = [], bitmaps.stop
@@ -152,10 +158,12 @@ class TableRows:
             image[-1] &= self._last_columns
             images.append(bytes(image))
         if type_ in COMPRESSED:
-            event, at = uncompressed(event, at, bytes_max=UNPACKED_BYTES_MAX), 0
-        return _Body(event=event, at=at, images=images, is_partial=type_ == PARTIAL)
+            event, at = decompress_mariadb_data(event, at, bytes_max=UNPACKED_BYTES_MAX), 0
+        return _RowEventBody(
+            event=event, at=at, images=images, is_partial=type_ == PARTIAL_UPDATE_EVENT_TYPE
+        )
 
-    def _count(self, body: "_Body") -> int:
+    def _count(self, body: "_RowEventBody") -> int:
         event, at, end, rows = body.event, body.at, len(body.event), 0
         if not any(map(any, body.images)):
             # In a minimal row image, a row of defaults has no bytes, so only one row is certain.
@@ -163,17 +171,17 @@ class TableRows:
                 raise IndexError
             return 1
         while at < end:
-            at = self._image_end(event, at, body.images[0])
+            at = self._find_row_image_end(event, at, body.images[0])
             if len(body.images) > 1:
                 if body.is_partial:
-                    at = self._options_end(event, at)
-                at = self._image_end(event, at, body.images[1])
+                    at = self._skip_partial_update_options(event, at)
+                at = self._find_row_image_end(event, at, body.images[1])
             rows += 1
         if at > end:
             raise IndexError
         return rows
 
-    def _count_together(self, bodies: Sequence["_Body"]) -> int:
+    def _count_rows_with_numpy(self, bodies: Sequence["_RowEventBody"]) -> int:
         """Count the rows of many row events with numpy, by advancing through all events at the same
         time, one row of each per step.
         """
@@ -194,13 +202,13 @@ class TableRows:
             for image in images:
                 places = image.behind(data, places)
 
-    def _image_end(self, event: bytes, at: int, present: bytes) -> int:
+    def _find_row_image_end(self, event: bytes, at: int, present: bytes) -> int:
         """Return the offset just past the row image that begins at `at`."""
         size = (int.from_bytes(present, "little").bit_count() + 7) // 8
         nulls = event[at : at + size]
         steps = self._steps.get((present, nulls))
         if steps is None:
-            steps = self._steps[present, nulls] = self._steps_of(present, nulls)
+            steps = self._steps[present, nulls] = self._compute_skip_steps(present, nulls)
         at += size
         for skipped, prefix in steps:
             at += skipped
@@ -208,13 +216,13 @@ class TableRows:
                 at += prefix + int.from_bytes(event[at : at + prefix], "little")
         return at
 
-    def _options_end(self, event: bytes, at: int) -> int:
+    def _skip_partial_update_options(self, event: bytes, at: int) -> int:
         """Return the offset just past a partial update's options and its bitmap of JSON columns."""
         options, at = packed(event, at)
         return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON else at
 
-    def _steps_of(self, present: bytes, nulls: bytes) -> list[_Step]:
-        steps: list[_Step] = []
+    def _compute_skip_steps(self, present: bytes, nulls: bytes) -> list[_SkipAndPrefixSizes]:
+        steps: list[_SkipAndPrefixSizes] = []
         skipped = number = 0
         for column, (size, prefix) in enumerate(self._columns):
             if not present[column // 8] >> column % 8 & 1:
@@ -230,9 +238,11 @@ class TableRows:
         return [*steps, (skipped, 0)] if skipped else steps
 
 
-def _values(data: bytes, at: int, columns: Sequence[tuple[int, _Step]]) -> Values:
+def _read_raw_values(
+    data: bytes, at: int, columns: Sequence[tuple[int, _SkipAndPrefixSizes]]
+) -> RawValuesByColumn:
     nulls = int.from_bytes(data[at : (at := at + (len(columns) + 7) // 8)], "little")
-    found: Values = {}
+    found: RawValuesByColumn = {}
     for number, (column, (size, prefix)) in enumerate(columns):
         found[column] = None
         if not nulls >> number & 1:

@@ -4,8 +4,13 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.table_map import uncompressed
-from kingbus.rows.layout import COMPRESSED, PARTIAL, ROW_EVENTS, head_of
+from kingbus.binlog.table_map import decompress_mariadb_data
+from kingbus.rows.layout import (
+    COMPRESSED,
+    PARTIAL_UPDATE_EVENT_TYPE,
+    ROW_EVENTS,
+    parse_row_event_header,
+)
 from kingbus.rows.table_maps import ByteReader
 
 
@@ -21,7 +26,7 @@ class RowsEvent(NamedTuple):
 
 
 @lru_cache(maxsize=256)
-def _present(bitmaps: bytes, width: int, count: int) -> tuple[tuple[bool, ...], ...]:
+def _parse_column_bitmaps(bitmaps: bytes, width: int, count: int) -> tuple[tuple[bool, ...], ...]:
     body = ByteReader(memoryview(bitmaps))
     return tuple(tuple(body.bits(width)) for _ in range(count))
 
@@ -31,13 +36,13 @@ def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> Row
 
     Compressed rows are decompressed to at most `bytes_max` bytes.
     """
-    type_, (width, bitmaps) = event[4], head_of(event)
+    type_, (width, bitmaps) = event[4], parse_row_event_header(event)
     if width != columns:
         raise MalformedEventError(f"{width} columns, but its table has {columns}")
-    present = _present(bytes(event[bitmaps.start : bitmaps.stop]), width, len(bitmaps))
+    present = _parse_column_bitmaps(bytes(event[bitmaps.start : bitmaps.stop]), width, len(bitmaps))
     data = bytes(event[bitmaps.stop :])
     if type_ in COMPRESSED:
-        data = uncompressed(data, 0, bytes_max=bytes_max, strict=True)
+        data = decompress_mariadb_data(data, 0, bytes_max=bytes_max, strict=True)
     if data and not any(map(any, present)):
         raise MalformedEventError("its rows have bytes and no columns")
-    return RowsEvent(ROW_EVENTS[type_], type_ == PARTIAL, present, data)
+    return RowsEvent(ROW_EVENTS[type_], type_ == PARTIAL_UPDATE_EVENT_TYPE, present, data)

@@ -5,17 +5,17 @@ from typing import Final
 NULL: Final = "NULL"
 FLOAT_MINUS_ZERO: Final = "(-1e-60)"
 """A literal that becomes -0 in a FLOAT column. MariaDB drops the sign of a literal -0."""
-LAX_MARK: Final = "/*lax*/"
+NON_STRICT_VALUE_MARK: Final = "/*lax*/"
 """The comment that marks a value that a table can store but strict mode rejects, such as ENUM's
 error value.
 """
 
-_MODES: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"
-LAX_MODE: Final = f"SET SESSION sql_mode = '{_MODES}'"
-STRICT_MODE: Final = f"SET SESSION sql_mode = '{_MODES},STRICT_ALL_TABLES'"
-SESSION: Final = (
+_BASE_SQL_MODES: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"
+SET_NON_STRICT_MODE_SQL: Final = f"SET SESSION sql_mode = '{_BASE_SQL_MODES}'"
+SET_STRICT_MODE_SQL: Final = f"SET SESSION sql_mode = '{_BASE_SQL_MODES},STRICT_ALL_TABLES'"
+SESSION_SETUP_STATEMENTS: Final = (
     "SET NAMES utf8mb4",
-    STRICT_MODE,
+    SET_STRICT_MODE_SQL,
     (
         "SET SESSION time_zone = '+00:00', sql_auto_is_null = OFF,"
         " sql_select_limit = 18446744073709551615"
@@ -24,10 +24,11 @@ SESSION: Final = (
 )
 
 
-def needs_lax_mode(statement: str) -> bool:
+def needs_non_strict_mode(statement: str) -> bool:
     """Tell whether a statement contains a value that strict SQL mode would reject, and so must run
     with strict mode off.
 
-    Such values are marked with the comment `LAX_MARK`, which no text literal can contain.
+    Such values are marked with the comment `NON_STRICT_VALUE_MARK`, which no text literal can
+    contain.
     """
-    return LAX_MARK in statement
+    return NON_STRICT_VALUE_MARK in statement

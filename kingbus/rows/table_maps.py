@@ -13,8 +13,8 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.table_map import (
-    METADATA_BYTES,
-    TRUNCATED,
+    COLUMN_METADATA_BYTES,
+    TRUNCATED_EVENT_MESSAGE,
     TableMap,
     packed,
 )
@@ -25,7 +25,7 @@ VECTOR: Final = 242
 BLOB_COMPRESSED: Final = 140
 VARCHAR_COMPRESSED: Final = 141
 
-_NUMERIC: Final = frozenset(
+_NUMERIC_COLUMN_TYPES: Final = frozenset(
     {
         FIELD_TYPE.TINY,
         FIELD_TYPE.SHORT,
@@ -38,7 +38,7 @@ _NUMERIC: Final = frozenset(
         FIELD_TYPE.YEAR,
     }
 )
-_TEXTS: Final = frozenset(
+_STRING_COLUMN_TYPES: Final = frozenset(
     {
         FIELD_TYPE.VARCHAR,
         FIELD_TYPE.VAR_STRING,
@@ -48,10 +48,10 @@ _TEXTS: Final = frozenset(
         BLOB_COMPRESSED,
     }
 )
-_MEMBERS: Final = frozenset({FIELD_TYPE.ENUM, FIELD_TYPE.SET})
+_ENUM_AND_SET_TYPES: Final = frozenset({FIELD_TYPE.ENUM, FIELD_TYPE.SET})
 
 
-class _Optional(IntEnum):
+class _OptionalMetadataType(IntEnum):
     """The types of the optional metadata fields in a TABLE_MAP event, which `binlog_row_metadata`
     controls.
     """
@@ -115,7 +115,7 @@ class ByteReader:
     def take(self, size: int) -> bytes:
         """Read the next `size` bytes."""
         if not 0 <= size <= self.left:
-            raise MalformedEventError(TRUNCATED)
+            raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         self._at += size
         return bytes(self._data[self._at - size : self._at])
 
@@ -138,7 +138,7 @@ class ByteReader:
         self.take(end - self._at)
         return number
 
-    def all_packed(self) -> Iterator[int]:
+    def read_all_packed_integers(self) -> Iterator[int]:
         """Yield length-encoded integers up to the end of the data."""
         while self.left:
             yield self.packed()
@@ -147,12 +147,12 @@ class ByteReader:
 def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
     """Decode a TABLE_MAP event without its checksum. Raises MalformedEventError."""
     table = TableMap.decode(bytes(event))
-    metadata_bytes = sum(METADATA_BYTES.get(type_, 0) for type_ in table.types)
+    metadata_bytes = sum(COLUMN_METADATA_BYTES.get(type_, 0) for type_ in table.types)
     if table.metadata_at + metadata_bytes > table.metadata_end:
-        raise MalformedEventError(TRUNCATED)
+        raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     columns = []
     for number, (type_, metadata) in enumerate(table.columns()):
-        if type_ == FIELD_TYPE.STRING and metadata & 0xFF in _MEMBERS:
+        if type_ == FIELD_TYPE.STRING and metadata & 0xFF in _ENUM_AND_SET_TYPES:
             type_ = metadata & 0xFF  # noqa: PLW2901 - such columns hide behind strings
         columns.append(Column(type=type_, metadata=metadata, name=f"UNKNOWN_COL{number}"))
     body = ByteReader(event)
@@ -161,12 +161,12 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
         column.is_nullable = is_nullable
     while body.left:
         kind = body.number(1)
-        _apply_optional(columns, kind, body.part(body.packed()), is_mariadb=is_mariadb)
+        _apply_optional_metadata(columns, kind, body.part(body.packed()), is_mariadb=is_mariadb)
     schema, name = table.schema.decode(errors="replace"), table.name.decode(errors="replace")
     return MappedTable(schema=schema, name=name, columns=columns)
 
 
-def _apply_optional(
+def _apply_optional_metadata(
     columns: list[Column], kind: int, values: ByteReader, *, is_mariadb: bool
 ) -> None:
     """Add one kind of optional metadata to the columns that it applies to.
@@ -175,27 +175,32 @@ def _apply_optional(
     counts geometries as text.
     """
     match kind:
-        case _Optional.SIGNEDNESS:
-            numeric = _columns_of_types(columns, _NUMERIC)
+        case _OptionalMetadataType.SIGNEDNESS:
+            numeric = _columns_of_types(columns, _NUMERIC_COLUMN_TYPES)
             bits = values.take((len(numeric) + 7) // 8)
             for number, column in enumerate(numeric):
                 column.is_unsigned = bool(bits[number // 8] & 0x80 >> number % 8)
-        case _Optional.DEFAULT_CHARSET | _Optional.COLUMN_CHARSET:
-            texts = _TEXTS | {FIELD_TYPE.GEOMETRY if is_mariadb else VECTOR}
+        case _OptionalMetadataType.DEFAULT_CHARSET | _OptionalMetadataType.COLUMN_CHARSET:
+            texts = _STRING_COLUMN_TYPES | {FIELD_TYPE.GEOMETRY if is_mariadb else VECTOR}
             _set_collations(
                 _columns_of_types(columns, texts),
                 values,
-                by_default=kind == _Optional.DEFAULT_CHARSET,
+                by_default=kind == _OptionalMetadataType.DEFAULT_CHARSET,
             )
-        case _Optional.MEMBERS_DEFAULT_CHARSET | _Optional.MEMBERS_COLUMN_CHARSET:
-            by_default = kind == _Optional.MEMBERS_DEFAULT_CHARSET
-            _set_collations(_columns_of_types(columns, _MEMBERS), values, by_default=by_default)
-        case _Optional.COLUMN_NAME:
+        case (
+            _OptionalMetadataType.MEMBERS_DEFAULT_CHARSET
+            | _OptionalMetadataType.MEMBERS_COLUMN_CHARSET
+        ):
+            by_default = kind == _OptionalMetadataType.MEMBERS_DEFAULT_CHARSET
+            _set_collations(
+                _columns_of_types(columns, _ENUM_AND_SET_TYPES), values, by_default=by_default
+            )
+        case _OptionalMetadataType.COLUMN_NAME:
             for column in columns:
                 column.is_named = True
                 column.name = values.take(values.packed()).decode(errors="replace")
-        case _Optional.SET_MEMBERS | _Optional.ENUM_MEMBERS:
-            type_ = FIELD_TYPE.SET if kind == _Optional.SET_MEMBERS else FIELD_TYPE.ENUM
+        case _OptionalMetadataType.SET_MEMBERS | _OptionalMetadataType.ENUM_MEMBERS:
+            type_ = FIELD_TYPE.SET if kind == _OptionalMetadataType.SET_MEMBERS else FIELD_TYPE.ENUM
             for column in _columns_of_types(columns, {type_}):
                 column.members = [values.take(values.packed()) for _ in range(values.packed())]
 
@@ -212,7 +217,7 @@ def _set_collations(columns: list[Column], values: ByteReader, *, by_default: bo
     """
     if by_default:
         default = values.packed()
-        others = dict(_pairs(values.all_packed()))
+        others = dict(_group_into_pairs(values.read_all_packed_integers()))
         for number, column in enumerate(columns):
             column.collation = others.get(number, default)
     else:
@@ -220,6 +225,6 @@ def _set_collations(columns: list[Column], values: ByteReader, *, by_default: bo
             column.collation = values.packed()
 
 
-def _pairs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
+def _group_into_pairs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
     rest = iter(numbers)
     return zip(rest, rest, strict=False)

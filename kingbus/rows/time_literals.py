@@ -6,9 +6,9 @@ from typing import Final
 
 from pymysqlreplication.constants import FIELD_TYPE
 
-from kingbus.rows.row_values import decode_value, timestamp_text
+from kingbus.rows.row_values import decode_value, format_utc_timestamp
 from kingbus.rows.table_maps import ByteReader, Column
-from kingbus.rows.times import clock_text, datetime_text
+from kingbus.rows.times import format_packed_datetime, format_packed_time
 
 Write = Callable[[bytes], str]
 
@@ -19,85 +19,88 @@ TIME_TYPES: Final = frozenset(
 
 # Bind `int.from_bytes` to a module-level name, because looking the method up costs as much as
 # calling it.
-_number: Final = int.from_bytes
-_DAY: Final = 86400
-_DAYS_KEPT: Final = 1 << 14
-_OLD_TIME_ZERO: Final = 839 * 3600
-_MINUTES: Final = [clock_text(packed << 6)[:-2] for packed in range(32 * 64)]
-_SECONDS: Final = [f"{seconds:02d}" for seconds in range(64)]
+_int_from_bytes: Final = int.from_bytes
+_SECONDS_PER_DAY: Final = 86400
+_DATE_CACHE_SIZE: Final = 1 << 14
+_OLD_TIME_OFFSET_SECONDS: Final = 839 * 3600
+_HOUR_MINUTE_TEXTS: Final = [format_packed_time(packed << 6)[:-2] for packed in range(32 * 64)]
+_TWO_DIGIT_SECOND_TEXTS: Final = [f"{seconds:02d}" for seconds in range(64)]
 
 
-def time_writer(column: Column, digits: int) -> Write:
+def make_time_formatter(column: Column, digits: int) -> Write:
     """Return a function that turns the column's bytes into a literal. Timestamps are written in
     UTC.
     """
     match column.type:
         case FIELD_TYPE.DATETIME2:
-            return _datetime(digits)
+            return _make_datetime_formatter(digits)
         case FIELD_TYPE.TIMESTAMP2:
-            return _timestamp(digits, digits + digits % 2)
+            return _make_timestamp_formatter(digits, digits + digits % 2)
         case FIELD_TYPE.TIMESTAMP if digits:
-            return _timestamp(digits, digits)
+            return _make_timestamp_formatter(digits, digits)
         case FIELD_TYPE.DATETIME if digits:
-            return functools.partial(_old_datetime, digits)
+            return functools.partial(_format_old_datetime, digits)
         case FIELD_TYPE.TIME if digits:
-            return functools.partial(_old_time, digits)
+            return functools.partial(_format_old_time, digits)
     return functools.partial(_quoted_display_value, column.type, column.metadata)
 
 
-@functools.lru_cache(_DAYS_KEPT)
+@functools.lru_cache(_DATE_CACHE_SIZE)
 def _quoted_display_value(type_: int, metadata: int, raw: bytes) -> str:
     column = Column(type=type_, metadata=metadata, name="")
     return f"'{decode_value(column, ByteReader(memoryview(raw)))}'"
 
 
-@functools.lru_cache(_DAYS_KEPT)
-def _packed_day(packed: int) -> str:
-    return datetime_text(packed << 17)[:10]
+@functools.lru_cache(_DATE_CACHE_SIZE)
+def _format_packed_date(packed: int) -> str:
+    return format_packed_datetime(packed << 17)[:10]
 
 
-@functools.lru_cache(_DAYS_KEPT)
-def _epoch_day(days: int) -> str:
-    return timestamp_text(days * _DAY + 1)[:10]
+@functools.lru_cache(_DATE_CACHE_SIZE)
+def _format_unix_day(days: int) -> str:
+    return format_utc_timestamp(days * _SECONDS_PER_DAY + 1)[:10]
 
 
-def _packed_clock(packed: int) -> str:
-    return _MINUTES[packed >> 6] + _SECONDS[packed & 63]
+def _format_packed_time(packed: int) -> str:
+    return _HOUR_MINUTE_TEXTS[packed >> 6] + _TWO_DIGIT_SECOND_TEXTS[packed & 63]
 
 
-def _clock(seconds: int) -> str:
-    return _packed_clock(seconds // 3600 << 12 | seconds // 60 % 60 << 6 | seconds % 60)
+def _format_time_of_day(seconds: int) -> str:
+    return _format_packed_time(seconds // 3600 << 12 | seconds // 60 % 60 << 6 | seconds % 60)
 
 
-def _fraction(raw: bytes, digits: int, stored: int) -> str:
-    return "." + str(_number(raw)).zfill(stored)[:digits]
+def _format_second_fraction(raw: bytes, digits: int, stored: int) -> str:
+    return "." + str(_int_from_bytes(raw)).zfill(stored)[:digits]
 
 
-def _datetime(digits: int) -> Write:
+def _make_datetime_formatter(digits: int) -> Write:
     def write(raw: bytes) -> str:
-        packed = _number(raw[:5])
-        rest = _fraction(raw[5:], digits, digits + digits % 2) if digits else ""
-        return f"'{_packed_day(packed >> 17 & 0x3FFFFF)} {_packed_clock(packed & 0x1FFFF)}{rest}'"
+        packed = _int_from_bytes(raw[:5])
+        rest = _format_second_fraction(raw[5:], digits, digits + digits % 2) if digits else ""
+        day = _format_packed_date(packed >> 17 & 0x3FFFFF)
+        return f"'{day} {_format_packed_time(packed & 0x1FFFF)}{rest}'"
 
     return write
 
 
-def _timestamp(digits: int, stored: int) -> Write:
+def _make_timestamp_formatter(digits: int, stored: int) -> Write:
     def write(raw: bytes) -> str:
-        days, seconds = divmod(_number(raw[:4]), _DAY)
-        day = _epoch_day(days) if any(raw) else "0000-00-00"
-        return f"'{day} {_clock(seconds)}{_fraction(raw[4:], digits, stored) if digits else ''}'"
+        days, seconds = divmod(_int_from_bytes(raw[:4]), _SECONDS_PER_DAY)
+        day = _format_unix_day(days) if any(raw) else "0000-00-00"
+        rest = _format_second_fraction(raw[4:], digits, stored) if digits else ""
+        return f"'{day} {_format_time_of_day(seconds)}{rest}'"
 
     return write
 
 
-def _old_datetime(digits: int, raw: bytes) -> str:
-    seconds, fraction = divmod(_number(raw), 10**digits)
-    return f"'{_packed_day(seconds // _DAY)} {_clock(seconds % _DAY)}.{fraction:0{digits}d}'"
+def _format_old_datetime(digits: int, raw: bytes) -> str:
+    seconds, fraction = divmod(_int_from_bytes(raw), 10**digits)
+    day = _format_packed_date(seconds // _SECONDS_PER_DAY)
+    return f"'{day} {_format_time_of_day(seconds % _SECONDS_PER_DAY)}.{fraction:0{digits}d}'"
 
 
-def _old_time(digits: int, raw: bytes) -> str:
-    units = _number(raw) - _OLD_TIME_ZERO * 10**digits
+def _format_old_time(digits: int, raw: bytes) -> str:
+    units = _int_from_bytes(raw) - _OLD_TIME_OFFSET_SECONDS * 10**digits
     seconds, fraction = divmod(abs(units), 10**digits)
-    clock = f"{seconds // 3600:02d}{_clock(seconds % 3600)[2:]}"
+    clock = f"{seconds // 3600:02d}{_format_time_of_day(seconds % 3600)[2:]}"
     return f"'{'-' if units < 0 else ''}{clock}.{fraction:0{digits}d}'"

@@ -4,7 +4,7 @@ import functools
 from collections.abc import Callable
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.rows.layout import DIGIT_BYTES
+from kingbus.rows.layout import DECIMAL_BYTES_BY_DIGITS
 from kingbus.rows.table_maps import ByteReader
 
 
@@ -27,7 +27,7 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
         raise MalformedEventError(f"a decimal of {precision} digits, {scale} of them a fraction")
     groups, bits, weight = [], 0, 1
     for digits in filter(None, [scale % 9, *[9] * (scale // 9 + whole // 9), whole % 9]):
-        width = 8 * DIGIT_BYTES[digits]
+        width = 8 * DECIMAL_BYTES_BY_DIGITS[digits]
         groups.append((bits, (1 << width) - 1, weight))
         bits, weight = bits + width, weight * 10**digits
     first = 1 << bits - 1
@@ -43,12 +43,12 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
     return bits // 8, text
 
 
-def datetime_text(packed: int) -> str:
+def format_packed_datetime(packed: int) -> str:
     """Format a packed date and time without its fraction."""
     months, days = divmod(packed >> 17, 32)
-    return f"{months // 13:04d}-{months % 13:02d}-{days:02d} {clock_text(packed & 0x1FFFF)}"
+    return f"{months // 13:04d}-{months % 13:02d}-{days:02d} {format_packed_time(packed & 0x1FFFF)}"
 
 
-def clock_text(packed: int) -> str:
+def format_packed_time(packed: int) -> str:
     """Format a packed time as hours, minutes and seconds. The hours may have three digits."""
     return f"{packed >> 12:02d}:{packed >> 6 & 63:02d}:{packed & 63:02d}"

@@ -17,35 +17,35 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROWS_TYPES, EventType
-from kingbus.binlog.events import GTID_TIMESTAMP, GTID_TIMESTAMP_BYTES, Gtid
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
+from kingbus.binlog.events import GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_OFFSET, Gtid
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
 
-MICROSECONDS: Final = 1_000_000
-SLACK: Final = 2 * MICROSECONDS
+MICROSECONDS_PER_SECOND: Final = 1_000_000
+CLOCK_TOLERANCE_MICROSECONDS: Final = 2 * MICROSECONDS_PER_SECOND
 """Up to this difference, the clocks of source and relay count as equal."""
-_EVENT_AT: Final = PACKET_HEADER + 1
-_EXEC_TIME_AT: Final = HEADER_BYTES + 4
-_HAS_ORIGINAL: Final = 1 << (8 * GTID_TIMESTAMP_BYTES - 1)
+_EVENT_OFFSET_IN_PACKET: Final = PACKET_HEADER_BYTES + 1
+_EXEC_TIME_OFFSET: Final = HEADER_BYTES + 4
+_HAS_ORIGINAL_TIMESTAMP_BIT: Final = 1 << (8 * GTID_TIMESTAMP_BYTES - 1)
 """The highest bit of the commit timestamp, which says that the original server's commit timestamp
 follows.
 """
-_WITHOUT_GTID: Final = np.ones(256, dtype=np.bool_)
-_WITHOUT_GTID[
+_IS_NOT_GTID_EVENT: Final = np.ones(256, dtype=np.bool_)
+_IS_NOT_GTID_EVENT[
     [EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB]
 ] = False
 _HAS_EXEC_TIME: Final = np.zeros(256, dtype=np.bool_)
 _HAS_EXEC_TIME[[EventType.QUERY, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY]] = True
-_HAS_ROWS: Final = np.zeros(256, dtype=np.bool_)
-_HAS_ROWS[list(ROWS_TYPES)] = True
+_IS_ROW_EVENT: Final = np.zeros(256, dtype=np.bool_)
+_IS_ROW_EVENT[list(ROW_EVENT_TYPES)] = True
 
-Flags = npt.NDArray[np.bool_]
+BoolArray = npt.NDArray[np.bool_]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Times:
+class TransactionTimes:
     """The times of the transactions that start in a batch, with one array element per
     transaction.
     """
@@ -59,9 +59,9 @@ class Times:
     """The commit time according to the source's log alone, not corrected by the time of receipt."""
     first: Numbers
     """The commit time on the original server, or when the committing statement began there."""
-    is_replicated: Flags
+    is_replicated: BoolArray
     """Whether the transaction is known to have been committed on another server first."""
-    may_be_later: Flags
+    may_be_later: BoolArray
     """Whether only the start of the committing statement is known, so that the commit may be as
     late as `received`.
     """
@@ -76,12 +76,12 @@ def commit_times(
 
     Batches from the archive have no time of receipt, so that of their `file` is used.
     """
-    return times_of(batch, packets, first=first, file=file).time
+    return read_transaction_times(batch, packets, first=first, file=file).time
 
 
-def times_of(
+def read_transaction_times(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
-) -> Times:
+) -> TransactionTimes:
     """Return the commit times like `commit_times`, together with the evidence for them."""
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
@@ -91,24 +91,30 @@ def times_of(
     is_replicated, is_timed = original != logged, is_exact
     if not is_exact.all():
         begun, ended, has_end = _times_from_headers(batch, starts, packets)
-        logged = np.where(is_exact, logged, ended * MICROSECONDS)
-        original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS)
+        logged = np.where(is_exact, logged, ended * MICROSECONDS_PER_SECOND)
+        original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS_PER_SECOND)
         is_timed = is_exact | has_end
     seconds = batch.receipts.received[chosen]
     seconds = np.where(seconds > 0, seconds, file.last_received if file is not None else 0)
-    received = np.where(seconds > 0, (seconds + 1) * MICROSECONDS, 0)
-    time = np.where((received > 0) & (logged > received + SLACK), received - MICROSECONDS, logged)
-    latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS - 1)
+    received = np.where(seconds > 0, (seconds + 1) * MICROSECONDS_PER_SECOND, 0)
+    time = np.where(
+        (received > 0) & (logged > received + CLOCK_TOLERANCE_MICROSECONDS),
+        received - MICROSECONDS_PER_SECOND,
+        logged,
+    )
+    latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS_PER_SECOND - 1)
     arrived = batch.receipts.caught_up[chosen] * 1000
     if (is_fresh := arrived > 0).any():
         # Keep a logged time that agrees with the time of arrival, so that the result is the same
         # when the transaction is read from the archive.
-        rounding = np.where(is_exact, 0, MICROSECONDS)
-        agrees = (logged - SLACK <= arrived) & (arrived <= logged + rounding + SLACK)
+        rounding = np.where(is_exact, 0, MICROSECONDS_PER_SECOND)
+        agrees = (logged - CLOCK_TOLERANCE_MICROSECONDS <= arrived) & (
+            arrived <= logged + rounding + CLOCK_TOLERANCE_MICROSECONDS
+        )
         time = np.where(is_fresh, np.where(agrees, logged, arrived), time)
         latest = np.where(is_fresh, np.where(is_exact, time, np.maximum(time, arrived)), latest)
         is_timed = is_timed | is_fresh
-    return Times(
+    return TransactionTimes(
         time=time,
         latest=latest,
         logged=logged,
@@ -121,12 +127,12 @@ def times_of(
 
 def latest_commit_time(received_time: int) -> int:
     """Return the latest commit time that a transaction received by this second can have."""
-    return (received_time + 2) * MICROSECONDS + SLACK
+    return (received_time + 2) * MICROSECONDS_PER_SECOND + CLOCK_TOLERANCE_MICROSECONDS
 
 
-def file_is_over(file: FileRow, following: FileRow | None, limit: int) -> bool:
+def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> bool:
     """Return whether all transactions of a file were committed by the time `limit`."""
-    if file.last_time * MICROSECONDS > limit:
+    if file.last_time * MICROSECONDS_PER_SECOND > limit:
         return False
     if file.last_received:
         return latest_commit_time(file.last_received) <= limit
@@ -137,25 +143,25 @@ def file_is_over(file: FileRow, following: FileRow | None, limit: int) -> bool:
     return latest_commit_time(max(file.last_time, following.first_time)) <= limit
 
 
-def file_is_later(file: FileRow, limit: int) -> bool:
+def file_started_after(file: FileRow, limit: int) -> bool:
     """Return whether the source began a file after the time `limit`, by every known timestamp."""
     known = filter(None, (file.first_time, file.last_time, file.first_received))
-    return min(known, default=0) * MICROSECONDS > limit + SLACK
+    return min(known, default=0) * MICROSECONDS_PER_SECOND > limit + CLOCK_TOLERANCE_MICROSECONDS
 
 
 def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
     """Return the immediate and the original commit times in GTID events, or 0 where there is
     none.
     """
-    places, types = batch.offsets[starts] + _EVENT_AT, batch.event_types[starts]
+    places, types = batch.offsets[starts] + _EVENT_OFFSET_IN_PACKET, batch.event_types[starts]
     plain = (types == EventType.GTID) | (types == EventType.ANONYMOUS_GTID)
-    at = places + GTID_TIMESTAMP
+    at = places + GTID_TIMESTAMP_OFFSET
     has_time = plain & (at + GTID_TIMESTAMP_BYTES <= batch.offsets[starts + 1])
-    immediate = np.where(has_time, batch.numbers_at(at, GTID_TIMESTAMP_BYTES), 0)
+    immediate = np.where(has_time, batch.read_integers_at(at, GTID_TIMESTAMP_BYTES), 0)
     original = immediate
-    if (has_original := immediate >= _HAS_ORIGINAL).any():
-        immediate = immediate & (_HAS_ORIGINAL - 1)
-        second = batch.numbers_at(at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
+    if (has_original := immediate >= _HAS_ORIGINAL_TIMESTAMP_BIT).any():
+        immediate = immediate & (_HAS_ORIGINAL_TIMESTAMP_BIT - 1)
+        second = batch.read_integers_at(at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
         # Use the original timestamp only if it is set, because a replica of an older server logs 0.
         original = np.where(has_original & (second > 0), second, immediate)
     for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
@@ -170,7 +176,7 @@ def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, N
 
 def _times_from_headers(
     batch: ServedBatch, starts: Numbers, packets: int
-) -> tuple[Numbers, Numbers, Flags]:
+) -> tuple[Numbers, Numbers, BoolArray]:
     """Estimate the times of transactions from event headers, in whole seconds.
 
     The results are when each committing statement began, the last second in which the transaction
@@ -179,22 +185,28 @@ def _times_from_headers(
     SET TIMESTAMP.
     """
     begins = np.flatnonzero(batch.begins_event[:packets])
-    places, types = batch.offsets[begins] + _EVENT_AT, batch.event_types[begins]
+    places, types = batch.offsets[begins] + _EVENT_OFFSET_IN_PACKET, batch.event_types[begins]
     firsts = np.searchsorted(begins, starts)
     lasts = np.append(firsts[1:], len(begins)) - 1
     # Without a GTID event, only the last event shows when a transaction was committed.
-    begun = batch.numbers_at(places[np.where(_WITHOUT_GTID[types[firsts]], lasts, firsts)], 4)
+    begun = batch.read_integers_at(
+        places[np.where(_IS_NOT_GTID_EVENT[types[firsts]], lasts, firsts)], 4
+    )
     numbers = np.arange(len(begins))
     query = np.maximum.accumulate(np.where(_HAS_EXEC_TIME[types], numbers, -1))[lasts]
     has_query = query >= firsts
-    took = batch.numbers_at(places[query] + _EXEC_TIME_AT, 4).astype(np.int32).astype(np.int64)
-    ended = batch.numbers_at(places[query], 4) + took
+    took = (
+        batch.read_integers_at(places[query] + _EXEC_TIME_OFFSET, 4)
+        .astype(np.int32)
+        .astype(np.int64)
+    )
+    ended = batch.read_integers_at(places[query], 4) + took
     ended = np.where(took < 0, ended, np.maximum(begun, ended))
-    rows = np.maximum.accumulate(np.where(_HAS_ROWS[types], numbers, -1))[lasts]
+    rows = np.maximum.accumulate(np.where(_IS_ROW_EVENT[types], numbers, -1))[lasts]
     has_end = has_query & (query > rows)
     # The end is also known for an explicit COMMIT that began later than the statement that changed
     # the rows.
-    has_end |= (rows >= firsts) & (begun > batch.numbers_at(places[rows], 4))
+    has_end |= (rows >= firsts) & (begun > batch.read_integers_at(places[rows], 4))
     is_open = batch.meta.visible_transactions < len(batch.transaction_packets)
     if is_open and packets == batch.count:
         has_end[-1] = False

@@ -15,35 +15,36 @@ from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import type_table, types_of
+from kingbus.relay.contents import build_event_type_mask, get_packet_event_types
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.statements.statement import QUERIES
 
-UNNAMED: Final = 0
+CONNECTION_ID_NOT_LOGGED: Final = 0
 """The connection id for a transaction whose events name no connection. No real connection has this
 id.
 """
-UNREAD: Final = -1
+CONNECTION_ID_NOT_READ: Final = -1
 """The connection id for a transaction whose id was not read, because it may be in compressed events
 or in the next batch.
 """
 
-_QUERIES: Final = type_table(*QUERIES)
-_ID_BYTES: Final = 4
+_IS_QUERY_EVENT: Final = build_event_type_mask(*QUERIES)
+_CONNECTION_ID_BYTES: Final = 4
 # A MariaDB GTID event begins with the sequence number (u64), the domain (u32) and flags (u8). Each
 # later field is present only if its flag is set: the commit id (u64), the XID (format u32, two
 # lengths u8, and the parts), more flags (u8), the engines (u8), the sequence number of an ALTER's
 # start (u64), and the connection id (u32).
-_FLAGS_AT: Final = HEADER_BYTES + 12
+_GTID_FLAGS_OFFSET: Final = HEADER_BYTES + 12
 _HAS_COMMIT_ID, _HAS_XID = 0x02, 0xC0
 _HAS_ENGINES, _ENDS_ALTER, _HAS_CONNECTION = 0x01, 0x0C, 0x10
 
 
-def connection_in(event: bytes) -> int:
-    """Return the connection id in a statement event or MariaDB GTID event, or else `UNNAMED`.
+def read_connection_id(event: bytes) -> int:
+    """Return the connection id in a statement event or MariaDB GTID event, or else
+    `CONNECTION_ID_NOT_LOGGED`.
 
     `event` must be given without its checksum.
     """
@@ -53,46 +54,60 @@ def connection_in(event: bytes) -> int:
 
     at = HEADER_BYTES
     if event[4] == EventType.GTID_MARIADB:
-        flags = byte(_FLAGS_AT)
-        at = _FLAGS_AT + 1 + 8 * bool(flags & _HAS_COMMIT_ID)
+        flags = byte(_GTID_FLAGS_OFFSET)
+        at = _GTID_FLAGS_OFFSET + 1 + 8 * bool(flags & _HAS_COMMIT_ID)
         at += 6 + byte(at + 4) + byte(at + 5) if flags & _HAS_XID else 0
         if not (more := byte(at)) & _HAS_CONNECTION:
-            return UNNAMED
+            return CONNECTION_ID_NOT_LOGGED
         at += 1 + bool(more & _HAS_ENGINES) + 8 * bool(more & _ENDS_ALTER)
-    is_there = at + _ID_BYTES <= len(event)
-    return int.from_bytes(event[at : at + _ID_BYTES], "little") if is_there else UNNAMED
+    is_there = at + _CONNECTION_ID_BYTES <= len(event)
+    return (
+        int.from_bytes(event[at : at + _CONNECTION_ID_BYTES], "little")
+        if is_there
+        else CONNECTION_ID_NOT_LOGGED
+    )
 
 
-def connections_of(batch: ServedBatch, starts: Numbers, count: int, *, crc_bytes: int) -> Numbers:
+def read_connection_ids(
+    batch: ServedBatch, starts: Numbers, count: int, *, crc_bytes: int
+) -> Numbers:
     """Return the first connection id in each transaction that begins at the packets `starts`."""
-    types = types_of(batch, count)
-    naming = np.flatnonzero(_QUERIES[types] | (types == EventType.TRANSACTION_PAYLOAD))
+    types = get_packet_event_types(batch, count)
+    naming = np.flatnonzero(_IS_QUERY_EVENT[types] | (types == EventType.TRANSACTION_PAYLOAD))
     firsts = np.append(naming, count)[np.searchsorted(naming, starts)]
     has_one = firsts < np.append(starts[1:], count)
     firsts = np.where(has_one, firsts, starts)
-    ids = batch.numbers_at(batch.offsets[firsts] + EVENT_AT + HEADER_BYTES, _ID_BYTES)
-    ids = np.where(has_one, np.where(_QUERIES[types[firsts]], ids, UNREAD), UNNAMED)
+    ids = batch.read_integers_at(
+        batch.offsets[firsts] + PACKET_EVENT_OFFSET + HEADER_BYTES, _CONNECTION_ID_BYTES
+    )
+    ids = np.where(
+        has_one,
+        np.where(_IS_QUERY_EVENT[types[firsts]], ids, CONNECTION_ID_NOT_READ),
+        CONNECTION_ID_NOT_LOGGED,
+    )
     is_mariadb = types[starts] == EventType.GTID_MARIADB
     if is_mariadb.any():
-        own = _in_mariadb_gtids(batch, starts, crc_bytes)
-        ids = np.where(is_mariadb & (own != UNNAMED), own, ids)
+        own = _read_mariadb_connection_ids(batch, starts, crc_bytes)
+        ids = np.where(is_mariadb & (own != CONNECTION_ID_NOT_LOGGED), own, ids)
     return ids
 
 
-def _in_mariadb_gtids(batch: ServedBatch, packets: Numbers, crc_bytes: int) -> Numbers:
-    at = batch.offsets[packets] + EVENT_AT + _FLAGS_AT
-    flags = batch.numbers_at(at, 1)
+def _read_mariadb_connection_ids(batch: ServedBatch, packets: Numbers, crc_bytes: int) -> Numbers:
+    at = batch.offsets[packets] + PACKET_EVENT_OFFSET + _GTID_FLAGS_OFFSET
+    flags = batch.read_integers_at(at, 1)
     at = at + 1 + 8 * (flags & _HAS_COMMIT_ID > 0)
-    xid_bytes = 6 + batch.numbers_at(at + 4, 1) + batch.numbers_at(at + 5, 1)
+    xid_bytes = 6 + batch.read_integers_at(at + 4, 1) + batch.read_integers_at(at + 5, 1)
     at += xid_bytes * (flags & _HAS_XID > 0)
-    more = batch.numbers_at(at, 1)
+    more = batch.read_integers_at(at, 1)
     at += 1 + (more & _HAS_ENGINES > 0) + 8 * (more & _ENDS_ALTER > 0)
-    is_there = at + _ID_BYTES <= batch.offsets[packets + 1] - crc_bytes
-    ids: Numbers = batch.numbers_at(at, _ID_BYTES) * (is_there & (more & _HAS_CONNECTION > 0))
+    is_there = at + _CONNECTION_ID_BYTES <= batch.offsets[packets + 1] - crc_bytes
+    ids: Numbers = batch.read_integers_at(at, _CONNECTION_ID_BYTES) * (
+        is_there & (more & _HAS_CONNECTION > 0)
+    )
     return ids
 
 
-async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
+async def find_files_after_restart(log: ReadableBinlog, first: str, last: str) -> Sequence[FileRow]:
     """Return the files after `first` and up to `last` before which the source may have restarted.
 
     Errors of reading the log are passed on.
@@ -102,12 +117,12 @@ async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
     found = []
     with log.reading():
         for former, file in pairwise(files[numbers.get(first, 0) : numbers.get(last, 0) + 1]):
-            if not _follows(former, file) or await _is_first_after_restart(log, file):
+            if not _is_next_file(former, file) or await _is_first_after_restart(log, file):
                 found.append(file)
     return found
 
 
-def _follows(former: FileRow, file: FileRow) -> bool:
+def _is_next_file(former: FileRow, file: FileRow) -> bool:
     """Return whether `file` is the next binlog file that the same source wrote after `former`.
 
     A source does not send an empty file again, and a missing file may be the one that showed a
@@ -118,10 +133,12 @@ def _follows(former: FileRow, file: FileRow) -> bool:
     return is_next and former.epoch == file.epoch
 
 
-async def _is_first_after_restart(log: Readable, file: FileRow) -> bool:
+async def _is_first_after_restart(log: ReadableBinlog, file: FileRow) -> bool:
     """Return whether the file is the first after a server's start; only then is `created` set."""
     if file.description:
         return bool(FormatDescription.decode(file.description).created)
     batch = await log.read_start(file)
-    packets = np.flatnonzero(types_of(batch, batch.count) == EventType.FORMAT_DESCRIPTION)
+    packets = np.flatnonzero(
+        get_packet_event_types(batch, batch.count) == EventType.FORMAT_DESCRIPTION
+    )
     return any(FormatDescription.decode(batch.event(at)).created for at in packets[:1].tolist())

@@ -10,7 +10,7 @@ from kingbus.statements.statement import ALL_TABLES, Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Criteria:
+class SearchCriteria:
     """The conditions of a search. A transaction must meet all of them; defaults allow everything.
 
     `kind` is one of `statement.KINDS`. If both `tables` and `kind` are given, one of the tables
@@ -35,17 +35,17 @@ class Criteria:
     connection: int = 0
 
     @classmethod
-    def of_tables(cls, patterns: TablePatterns) -> Self:
+    def for_table_patterns(cls, patterns: TablePatterns) -> Self:
         """Make the criteria for changes of the tables in a list, whatever their case is."""
         tables = [Table(db, name or ALL_TABLES) for db, name in patterns.names]
         if not has_wildcards_or_exclusions(patterns.texts):
             return cls(tables=tuple(tables))
         folded = TablePatterns.of(patterns.texts, ignore_case=True)
-        named = (it for it in tables if it.name == ALL_TABLES or _is_listed(folded, it))
+        named = (it for it in tables if it.name == ALL_TABLES or _matches_patterns(folded, it))
         return cls(tables=tuple(named), patterns=folded)
 
     @property
-    def has_tables(self) -> bool:
+    def has_table_condition(self) -> bool:
         """Whether there is a condition on the changed tables."""
         return bool(self.tables or self.patterns)
 
@@ -70,22 +70,22 @@ class Criteria:
             return False
         if self.patterns is None:
             return not self.tables or any(map(table.meets, self.tables))
-        if _is_listed(self.patterns, table):
+        if _matches_patterns(self.patterns, table):
             return True
         # Check `tables` too, because the other names of a renamed table are only listed there.
         is_named = any(table.meets(each) for each in self.tables if each.name != ALL_TABLES)
         return is_named and not self.patterns.excludes(table.schema, table.name)
 
 
-def _is_listed(patterns: TablePatterns, table: Table) -> bool:
+def _matches_patterns(patterns: TablePatterns, table: Table) -> bool:
     # A change of all tables, such as DROP DATABASE, matches if any table of that schema is listed.
     if table.name == ALL_TABLES:
-        return patterns.has_any_of(table.schema)
-    return bool(patterns.pattern_of(table.schema, table.name))
+        return patterns.may_match_in_database(table.schema)
+    return bool(patterns.most_specific_pattern(table.schema, table.name))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class FoundTransaction:
     """A transaction that a search has found.
 
     `time` is in microseconds, `gtid` is "" for an anonymous transaction, and `position` is where

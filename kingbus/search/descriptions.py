@@ -12,48 +12,50 @@ from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.row_counts import TableRows
-from kingbus.search.connections import UNNAMED, connection_in
-from kingbus.search.criteria import Criteria
+from kingbus.search.connections import CONNECTION_ID_NOT_LOGGED, read_connection_id
+from kingbus.search.criteria import SearchCriteria
 from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import DDL, QUERIES, Table, is_begin, statement_of
 
-TABLES_MAX: Final = 4096
+CACHED_TABLE_MAPS_MAX: Final = 4096
 """The maximum number of cached table descriptions."""
 STATEMENT_CHARS_MAX: Final = 1000
 """The most characters that are kept of a statement's text."""
-UNCOUNTED_BYTES_MAX: Final = 4 << 20
-_SERVER_ID_AT: Final = 5
+PENDING_ROW_EVENT_BYTES_MAX: Final = 4 << 20
+_SERVER_ID_OFFSET: Final = 5
 # Keep these event types as plain integers, because looking up enumeration members is slow.
-_TABLE_MAP: Final = int(EventType.TABLE_MAP)
-_PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
-_GTID_MARIADB: Final = int(EventType.GTID_MARIADB)
-_XA_PREPARE: Final = int(EventType.XA_PREPARE)
+_TABLE_MAP_EVENT_TYPE: Final = int(EventType.TABLE_MAP)
+_PAYLOAD_EVENT_TYPE: Final = int(EventType.TRANSACTION_PAYLOAD)
+_MARIADB_GTID_EVENT_TYPE: Final = int(EventType.GTID_MARIADB)
+_XA_PREPARE_EVENT_TYPE: Final = int(EventType.XA_PREPARE)
 STATEMENT_TEXT_TYPES: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
-_WEIGHTS: Final = {int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name}
+_COMPRESSED_SIZE_FACTORS: Final = {
+    int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name
+}
 """The factor by which compressed row events count towards UNCOUNTED_BYTES_MAX. They are
 decompressed together to be counted, and each may grow a thousandfold.
 """
-_XID: Final = Struct("<?iII")
+_XA_PREPARE_HEADER_STRUCT: Final = Struct("<?iII")
 """The start of an XA_PREPARE event: the one-phase flag, the format id, and the lengths of the XID's
 two parts.
 """
 
 
-def rows_query_of(event: bytes) -> str:
+def read_annotated_statement(event: bytes) -> str:
     """Return the statement in a ROWS_QUERY or ANNOTATE_ROWS event."""
     # In ROWS_QUERY the text follows a length byte, which is wrong for longer texts.
     return event[HEADER_BYTES + (event[4] == EventType.ROWS_QUERY) :].decode(errors="replace")
 
 
-def prepared_xid(event: bytes) -> str:
+def read_prepared_xid(event: bytes) -> str:
     """Return the XID of an XA_PREPARE event as XA COMMIT logs it, or "" for a one-phase commit.
 
     Raises MalformedEventError.
     """
-    at = HEADER_BYTES + _XID.size
+    at = HEADER_BYTES + _XA_PREPARE_HEADER_STRUCT.size
     if len(event) < at:
         raise MalformedEventError("an XA_PREPARE event is truncated")
-    commits, format_id, first, second = _XID.unpack_from(event, HEADER_BYTES)
+    commits, format_id, first, second = _XA_PREPARE_HEADER_STRUCT.unpack_from(event, HEADER_BYTES)
     parts = event[at : at + first].hex(), event[at + first : at + first + second].hex()
     return "" if commits else f"X'{parts[0]}',X'{parts[1]}',{format_id}"
 
@@ -70,15 +72,17 @@ class TableMapCache:
         table = self._tables.get(body)
         if table is None:
             table = self._tables[body] = TableRows(event)
-            if len(self._tables) > TABLES_MAX:
+            if len(self._tables) > CACHED_TABLE_MAPS_MAX:
                 self._tables.popitem(last=False)
         return table
 
 
-class Description:
+class TransactionSummary:
     """The description of one transaction, from the events read so far."""
 
-    def __init__(self, tables: TableMapCache, criteria: Criteria, *, counts: bool = True) -> None:
+    def __init__(
+        self, tables: TableMapCache, criteria: SearchCriteria, *, counts: bool = True
+    ) -> None:
         """Start an empty description. Without `counts` the rows are not counted, which is
         faster.
         """
@@ -90,7 +94,7 @@ class Description:
         self.statement = ""
         self.server_id = 0
         self.thread_id: int | None = None
-        self.connection = UNNAMED
+        self.connection = CONNECTION_ID_NOT_LOGGED
         self.xid = ""
         """The XID, if this is an XA transaction that is only prepared here."""
         self.is_counted = counts
@@ -113,7 +117,7 @@ class Description:
         tell.
         """
         if self._criteria.connection not in {0, self.connection}:
-            return self._is_unreadable and self.connection == UNNAMED
+            return self._is_unreadable and self.connection == CONNECTION_ID_NOT_LOGGED
         return self.matches_any_connection
 
     @property
@@ -124,7 +128,7 @@ class Description:
             return True
         if self._criteria.min_rows and self._has_too_few_rows():
             return False
-        if not self._criteria.has_tables or self._has_unknown_tables:
+        if not self._criteria.has_table_condition or self._has_unknown_tables:
             return self._says_text and (not kind or kind in self.kinds)
         return self._says_text and any(self._criteria.allows(*change) for change in self.changes)
 
@@ -155,13 +159,13 @@ class Description:
 
     def take(self, event: bytes, *, is_whole: bool = True) -> None:
         """Read the next event, without its checksum; for a very large one, only the first part."""
-        self._payload = PayloadReader() if event[4] == _PAYLOAD else None
+        self._payload = PayloadReader() if event[4] == _PAYLOAD_EVENT_TYPE else None
         if self._payload is None:
             self._read(event, is_whole=is_whole)
         else:
-            self.take_more(event)
+            self.read_event_part(event)
 
-    def take_more(self, part: bytes) -> None:
+    def read_event_part(self, part: bytes) -> None:
         """Read the next part of a very large event. Only compressed transactions need such
         parts.
         """
@@ -179,10 +183,10 @@ class Description:
         """Read an event. If that fails, only the number of rows becomes unknown."""
         type_ = event[4]
         self.server_id = self.server_id or int.from_bytes(
-            event[_SERVER_ID_AT : _SERVER_ID_AT + 4], "little"
+            event[_SERVER_ID_OFFSET : _SERVER_ID_OFFSET + 4], "little"
         )
         try:
-            if type_ == _TABLE_MAP:
+            if type_ == _TABLE_MAP_EVENT_TYPE:
                 table = self._tables[table_id(event)] = self._known.of(event)
                 # Match the statement again with this table's schema, because ROWS_QUERY and
                 # ANNOTATE_ROWS events do not name the default schema.
@@ -193,15 +197,15 @@ class Description:
             elif type_ in QUERIES:
                 self._read_query(event)
             elif type_ in STATEMENT_TEXT_TYPES:
-                text = rows_query_of(event)
+                text = read_annotated_statement(event)
                 self._say(text, "")
                 self._annotation = (
                     text if not self._says_text and "." in self._criteria.text else ""
                 )
-            elif type_ == _XA_PREPARE:
-                self.xid = prepared_xid(event)
-            elif type_ == _GTID_MARIADB:
-                self.connection = connection_in(event)
+            elif type_ == _XA_PREPARE_EVENT_TYPE:
+                self.xid = read_prepared_xid(event)
+            elif type_ == _MARIADB_GTID_EVENT_TYPE:
+                self.connection = read_connection_id(event)
         except MalformedEventError:
             self.is_counted = False
 
@@ -217,8 +221,8 @@ class Description:
         self._add_changed_rows(name, kind, 0 if is_whole else 1)
         if is_whole and self.is_counted:
             self._uncounted.setdefault((name, kind, id(table)), (table, []))[1].append(event)
-            self._uncounted_bytes += len(event) * _WEIGHTS.get(event[4], 1)
-            if self._uncounted_bytes >= UNCOUNTED_BYTES_MAX:
+            self._uncounted_bytes += len(event) * _COMPRESSED_SIZE_FACTORS.get(event[4], 1)
+            if self._uncounted_bytes >= PENDING_ROW_EVENT_BYTES_MAX:
                 self._count()
 
     def _count(self) -> None:
@@ -235,13 +239,13 @@ class Description:
         self.kinds[kind] = self.kinds.get(kind, 0) + rows
 
     def _read_query(self, event: bytes) -> None:
-        self.connection = self.connection or connection_in(event)
+        self.connection = self.connection or read_connection_id(event)
         if is_begin(event):
             return
         found = statement_of(event)
         if not found.kind:
             return
-        self.thread_id = connection_in(event)
+        self.thread_id = read_connection_id(event)
         self._say(found.text, found.schema)
         self._has_unknown_tables |= found.has_unknown_tables
         self.kinds.setdefault(found.kind, 0)

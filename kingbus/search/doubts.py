@@ -11,7 +11,7 @@ import numpy as np
 
 from kingbus.binlog.gtid import format_gtid
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.search.commit_times import MICROSECONDS, Flags, Times
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, BoolArray, TransactionTimes
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +19,7 @@ class _Transaction:
     """One transaction, identified by its index (`place`) among those that start in the batch."""
 
     batch: ServedBatch
-    times: Times
+    times: TransactionTimes
     place: int
 
     @property
@@ -33,15 +33,15 @@ class _Transaction:
     def __str__(self) -> str:
         times, at = self.times, self.place
         time, logged, first = int(times.time[at]), int(times.logged[at]), int(times.first[at])
-        parts = [_time_text(time)]
+        parts = [_format_time(time)]
         if times.latest[at] != time:
-            parts.append(f"at the latest {_time_text(int(times.latest[at]))}")
+            parts.append(f"at the latest {_format_time(int(times.latest[at]))}")
         if times.is_replicated[at]:
-            parts.append(f"at the first server {_time_text(first)}")
+            parts.append(f"at the first server {_format_time(first)}")
         elif first != logged:
-            parts.append(f"begun {_time_text(first)}")
+            parts.append(f"begun {_format_time(first)}")
         if logged != time:
-            parts.append(f"logged as {_time_text(logged)}")
+            parts.append(f"logged as {_format_time(logged)}")
         return f"{self.gtid or 'a transaction without a GTID'} ({', '.join(parts)})"
 
 
@@ -68,7 +68,7 @@ class EndUncertainty:
         # This is true if the search skipped `_last` because it is known to be early enough.
         self._is_skipped = False
 
-    def take_before(self, batch: ServedBatch, times: Times, count: int) -> None:
+    def record_before_end(self, batch: ServedBatch, times: TransactionTimes, count: int) -> None:
         """Record the first `count` transactions of a batch of events, which lie before the
         recovery's cut-off.
         """
@@ -80,7 +80,7 @@ class EndUncertainty:
         if ahead < count or self._ahead is None:
             self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
 
-    def take_last(self, batch: ServedBatch, times: Times) -> None:
+    def record_last_before_end(self, batch: ServedBatch, times: TransactionTimes) -> None:
         """Record the batch's last transaction as the last before the recovery's cut-off, if the
         search skipped that transaction.
         """
@@ -88,7 +88,7 @@ class EndUncertainty:
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
-    def take_after(self, batch: ServedBatch, times: Times, place: int) -> None:
+    def record_after_end(self, batch: ServedBatch, times: TransactionTimes, place: int) -> None:
         """Record the transactions of a batch of events from index `place` on, which lie after the
         recovery's cut-off.
         """
@@ -152,13 +152,15 @@ class EndUncertainty:
         return ""
 
 
-def _count_leading_true(flags: Flags) -> int:
+def _count_leading_true(flags: BoolArray) -> int:
     """Return how many flags are true before the first false one."""
     return len(flags) if flags.all() else int(flags.argmin())
 
 
-def _time_text(time: int) -> str:
+def _format_time(time: int) -> str:
     # Cap the value to a valid date, because a session can set any timestamp.
-    seconds = min(time // MICROSECONDS, 1 << 37)
-    moment = datetime.fromtimestamp(seconds, UTC) + timedelta(microseconds=time % MICROSECONDS)
+    seconds = min(time // MICROSECONDS_PER_SECOND, 1 << 37)
+    moment = datetime.fromtimestamp(seconds, UTC) + timedelta(
+        microseconds=time % MICROSECONDS_PER_SECOND
+    )
     return moment.isoformat(sep=" ")

@@ -12,40 +12,40 @@ from itertools import islice
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import Position, is_key
+from kingbus.binlog.mariadb_gtid import Position, is_mariadb_key
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, gtids_of
-from kingbus.search.commit_times import MICROSECONDS
+from kingbus.relay.served_rows import ReadableBinlog, decode_cached_gtid_set
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.doubts import EndUncertainty
-from kingbus.search.file_scan import FileScan, begins_transaction
-from kingbus.search.moments import Moments
+from kingbus.search.file_scan import FileScan, row_starts_transaction
+from kingbus.search.moments import CommitTimeSearch
 from kingbus.state.gaps import purged_before_first_file
 
 
-class EndError(KingbusError):
+class LogEndNotFoundError(KingbusError):
     """The requested cut-off (a time or a GTID) cannot be found in the log. The message says why."""
 
 
-class NothingBeforeError(EndError):
+class NothingBeforeError(LogEndNotFoundError):
     """Nothing precedes the requested transaction, because it is the first transaction in the log
     and the archive.
     """
 
 
-def before_all(moment: float, files: Sequence[FileRow]) -> EndError:
+def time_before_log_error(moment: float, files: Sequence[FileRow]) -> LogEndNotFoundError:
     """Build the error for a Unix time that is before every transaction in the log's files."""
     if not files:
-        return EndError("the log has no transactions yet")
-    return EndError(
-        f"{_time_text(moment)} is before the oldest transaction in log and archive",
+        return LogEndNotFoundError("the log has no transactions yet")
+    return LogEndNotFoundError(
+        f"{_format_time(moment)} is before the oldest transaction in log and archive",
         hint=f"The oldest file is {files[0].served_name}.",
     )
 
 
-def _time_text(moment: float) -> str:
+def _format_time(moment: float) -> str:
     return datetime.fromtimestamp(moment, UTC).isoformat(sep=" ", timespec="seconds")
 
 
@@ -65,8 +65,8 @@ class FoundEnd:
     doubt: str = ""
 
 
-async def find_end(
-    log: Readable,
+async def find_recovery_end(
+    log: ReadableBinlog,
     *,
     before: GtidSet | None = None,
     after: GtidSet | None = None,
@@ -80,7 +80,7 @@ async def find_end(
     """
     assert sum(each is not None for each in (before, after, until)) == 1
     if until is not None:
-        return (await find_moment(log, until)).end
+        return (await find_end_at_time(log, until)).end
     end: LogEnd | None = None
     with log.reading():
         search = _EndSearch(log)
@@ -89,17 +89,17 @@ async def find_end(
         elif after is not None:
             end = await search.beside(after, is_after=True)
     assert end is not None, "`reading` raises if it ends early"
-    _check_rises(end)
+    _check_sequence_is_highest(end)
     return end
 
 
-def _check_rises(end: LogEnd) -> None:
+def _check_sequence_is_highest(end: LogEnd) -> None:
     """Refuse an end whose MariaDB sequence number is below an earlier number of its domain.
 
     MariaDB waits for a position by its number, so a server would seem to reach that end too early.
     """
     if end.fallen:
-        raise EndError(
+        raise LogEndNotFoundError(
             f"the log has numbers up to {Position.of(end.executed)} before {end.fallen}, so a "
             "server cannot be brought to exactly that end",
             hint=(
@@ -109,8 +109,8 @@ def _check_rises(end: LogEnd) -> None:
         )
 
 
-async def find_moment(
-    log: Readable, until: float, *, received_until: float | None = None
+async def find_end_at_time(
+    log: ReadableBinlog, until: float, *, received_until: float | None = None
 ) -> FoundEnd:
     """Find the end of the log as it was at the Unix time `until`.
 
@@ -122,7 +122,7 @@ async def find_moment(
     with log.reading():
         found = await _EndSearch(log).at(until, received_until or 0.0)
     assert found is not None, "`reading` raises if it ends early"
-    _check_rises(found.end)
+    _check_sequence_is_highest(found.end)
     return found
 
 
@@ -131,14 +131,14 @@ class _EndSearch:
     files are numbered from 0.
     """
 
-    def __init__(self, log: Readable) -> None:
+    def __init__(self, log: ReadableBinlog) -> None:
         if not log.state.files:
-            raise EndError("the log has no transactions yet")
+            raise LogEndNotFoundError("the log has no transactions yet")
         self._log = log
-        self._moments = Moments(log)
+        self._moments = CommitTimeSearch(log)
         self._files = self._moments.files
 
-    async def _last_before(
+    async def _last_end_before_file(
         self, number: int, doubts: EndUncertainty | None = None
     ) -> LogEnd | None:
         """Return the position after the last transaction in the files before the file `number`, or
@@ -151,14 +151,14 @@ class _EndSearch:
             scan = FileScan(self._log, file)
             while await scan.next_row() is not None:
                 pass
-            end = await scan.last_end()
+            end = await scan.end_of_last_transaction()
             if end is not None:
-                if doubts is not None and (last := await scan.last_times()) is not None:
-                    doubts.take_last(*last)
-                return self._with_gaps(end, number)
+                if doubts is not None and (last := await scan.last_commit_times()) is not None:
+                    doubts.record_last_before_end(*last)
+                return self._include_accepted_gaps(end, number)
         return None
 
-    def _with_gaps(self, end: LogEnd, number: int) -> LogEnd:
+    def _include_accepted_gaps(self, end: LogEnd, number: int) -> LogEnd:
         state = self._log.state
         gaps = state.purged.subtract(end.executed)
         if gaps and number < len(self._files):
@@ -172,40 +172,42 @@ class _EndSearch:
         gtids = GtidSet()
         gtids.add(uuid, tag, number, number)
         name = format_gtid(uuid, tag, number)
-        at = self._file_with(gtids, name)
+        at = self._find_file_with_gtid(gtids, name)
         scan, is_found = FileScan(self._log, self._files[at]), False
         while (row := await scan.next_row()) is not None:
-            if is_found and begins_transaction(row):
-                end = await scan.end_before(row, 0)
+            if is_found and row_starts_transaction(row):
+                end = await scan.end_before_transaction(row, 0)
                 assert end is not None, "it comes after the transaction"
                 return end
-            if is_found or not gtids_of(row.row.gtids).contains(gtids):
+            if is_found or not decode_cached_gtid_set(row.row.gtids).contains(gtids):
                 continue
             is_found, batch = True, await scan.batch(row)
             place = _transaction_index(batch, uuid, tag, number) + is_after
             if place < int(np.count_nonzero(batch.transaction_packets < row.row.packets)):
-                end = await scan.end_before(row, place) or await self._last_before(at)
+                end = await scan.end_before_transaction(
+                    row, place
+                ) or await self._last_end_before_file(at)
                 if end is None:
                     raise NothingBeforeError(f"there is nothing before {name} in log and archive")
                 return end
-        end = await scan.last_end() if is_found else None
+        end = await scan.end_of_last_transaction() if is_found else None
         if end is None:
-            raise EndError(f"{name} counts as executed, but was never received")
+            raise LogEndNotFoundError(f"{name} counts as executed, but was never received")
         return end
 
-    def _file_with(self, gtids: GtidSet, name: str) -> int:
+    def _find_file_with_gtid(self, gtids: GtidSet, name: str) -> int:
         """Return the number of the file that contains this transaction. Raises EndError."""
         state = self._log.state
         if purged_before_first_file(state).contains(gtids):
-            raise EndError(f"{name} is older than everything in log and archive")
+            raise LogEndNotFoundError(f"{name} is older than everything in log and archive")
         if state.purged.contains(gtids):
-            raise EndError(f"{name} is in an accepted gap: it was never received")
+            raise LogEndNotFoundError(f"{name} is in an accepted gap: it was never received")
         if not state.executed.contains(gtids):
-            raise EndError(f"{name} is not in the log")
-        file = state.file_before(state.executed.subtract(gtids))
+            raise LogEndNotFoundError(f"{name} is not in the log")
+        file = state.find_start_file_for_gtids(state.executed.subtract(gtids))
         ordinals = [each.ordinal for each in self._files]
         if file is None or file.ordinal not in ordinals:
-            raise EndError(f"{name} is older than everything in log and archive")
+            raise LogEndNotFoundError(f"{name} is older than everything in log and archive")
         return ordinals.index(file.ordinal)
 
     # -- by time ----------------------------------------------------------------------------
@@ -213,19 +215,21 @@ class _EndSearch:
     async def at(self, until: float, received_until: float) -> FoundEnd:
         now = time.time()
         if until > now:
-            raise EndError(f"the end is in the future: it is only {_time_text(now)} now")
-        doubts = EndUncertainty(round(until * MICROSECONDS))
-        later = await self._moments.first_later(doubts.limit, doubts)
+            raise LogEndNotFoundError(
+                f"the end is in the future: it is only {_format_time(now)} now"
+            )
+        doubts = EndUncertainty(round(until * MICROSECONDS_PER_SECOND))
+        later = await self._moments.find_first_committed_after(doubts.limit, doubts)
         if later is None:
-            end = await self._last_before(len(self._files), doubts)
+            end = await self._last_end_before_file(len(self._files), doubts)
         else:
-            end = await later.scan.end_before(later.row, later.place)
-            if not later.place and (last := await later.scan.last_times()) is not None:
-                doubts.take_last(*last)
-            end = end or await self._last_before(later.file, doubts)
+            end = await later.scan.end_before_transaction(later.row, later.place)
+            if not later.place and (last := await later.scan.last_commit_times()) is not None:
+                doubts.record_last_before_end(*last)
+            end = end or await self._last_end_before_file(later.file, doubts)
             await self._moments.scan_for_earlier_times(later, doubts)
         if end is None:
-            raise before_all(until, self._files)
+            raise time_before_log_error(until, self._files)
         doubt = doubts.sentence()
         if later is not None or until <= received_until:
             return FoundEnd(end=end, doubt=doubt)
@@ -242,9 +246,9 @@ def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
     runs = list(islice(gtids.runs(), 2))
     if len(runs) == 1:
         uuid, tag, first, last = runs[0]
-        if first == last or (first == 1 and is_key(uuid)):
+        if first == last or (first == 1 and is_mariadb_key(uuid)):
             return uuid, tag, last
-    raise EndError(f"{str(gtids)[:200]!r} is not the GTID of one transaction")
+    raise LogEndNotFoundError(f"{str(gtids)[:200]!r} is not the GTID of one transaction")
 
 
 def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:

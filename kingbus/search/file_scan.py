@@ -11,16 +11,31 @@ import numpy as np
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, Run, split_key
-from kingbus.binlog.mariadb_order import fallen_of, position_of, server_ends
+from kingbus.binlog.mariadb_gtid import Position, Run, split_domain_server_key
+from kingbus.binlog.mariadb_order import (
+    format_out_of_order_domains,
+    last_sequence_by_server,
+    mariadb_position_at_end,
+)
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable, Row, gtids_of
+from kingbus.relay.served_rows import (
+    ARCHIVED_ROW_INDEX_BASE,
+    PurgedWhileReadingError,
+    ReadableBinlog,
+    Row,
+    decode_cached_gtid_set,
+)
 from kingbus.relay.walk import FileWalk
-from kingbus.search.commit_times import MICROSECONDS, Times, commit_times, times_of
+from kingbus.search.commit_times import (
+    MICROSECONDS_PER_SECOND,
+    TransactionTimes,
+    commit_times,
+    read_transaction_times,
+)
 
-_BETWEEN_TRANSACTIONS: Final = frozenset(
+_NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
     {
         EventType.ROTATE,
         EventType.STOP,
@@ -37,7 +52,7 @@ _BETWEEN_TRANSACTIONS: Final = frozenset(
 class FileScan:
     """Reads a file's index rows in order, and remembers the last row with part of a transaction."""
 
-    def __init__(self, log: Readable, file: FileRow) -> None:
+    def __init__(self, log: ReadableBinlog, file: FileRow) -> None:
         self._walk = FileWalk(log, file)
         encoded = log.state.previous_gtids(file)
         if not encoded:
@@ -46,7 +61,7 @@ class FileScan:
         self._executed = GtidSet.decode(encoded)
         # These are the MariaDB GTID positions before and after the last index row that the scan
         # passed.
-        self._position = self._passed = position_of(self._executed, file.fallen)
+        self._position = self._passed = mariadb_position_at_end(self._executed, file.fallen)
         self._current: Row | None = None
         self._last: Row | None = None
         self._last_batch: ServedBatch | None = None
@@ -60,56 +75,59 @@ class FileScan:
         Raises PurgedWhileReadingError.
         """
         if self._current is not None:
-            await self._pass(self._current)
+            await self._advance_past_row(self._current)
         self._current = await self._walk.next_row()
         return self._current
 
-    async def _pass(self, row: Row) -> None:
-        if not (begins_transaction(row) or row.row.begins_in_transaction):
+    async def _advance_past_row(self, row: Row) -> None:
+        if not (row_starts_transaction(row) or row.row.begins_in_transaction):
             return
-        self._executed = self._executed_before()
+        self._executed = self._update_executed_set()
         self._last = row
         # Keep an archived batch now, because the archive can only be read in order.
-        self._last_batch = await self.batch(row) if row.index >= INDEX_BASE else None
-        if begins_transaction(row):
+        self._last_batch = await self.batch(row) if row.index >= ARCHIVED_ROW_INDEX_BASE else None
+        if row_starts_transaction(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
-        self._position, self._passed = self._passed, self._passed.after(await self._in_order(row))
+        self._position, self._passed = (
+            self._passed,
+            self._passed.after(await self._mariadb_gtids_in_order(row)),
+        )
 
-    async def _in_order(self, row: Row) -> Iterable[Run]:
+    async def _mariadb_gtids_in_order(self, row: Row) -> Iterable[Run]:
         """Return a row's MariaDB GTIDs in log order, reading its batch if a domain has several
         servers.
         """
-        ends = server_ends(gtids_of(row.row.gtids))
-        if len({split_key(key)[0] for key in ends}) == len(ends):
+        ends = last_sequence_by_server(decode_cached_gtid_set(row.row.gtids))
+        if len({split_domain_server_key(key)[0] for key in ends}) == len(ends):
             return [(key, "", last, last) for key, last in ends.items()]
-        return (self._last_batch or await self.batch(row)).runs_before(row.row.packets)
+        return (self._last_batch or await self.batch(row)).list_name_ranges_before(row.row.packets)
 
     async def batch(self, row: Row) -> ServedBatch:
         return await self._walk.batch(row)
 
-    def _executed_before(self) -> GtidSet:
+    def _update_executed_set(self) -> GtidSet:
         """Add the last passed row's transactions to the executed set, and return the set.
 
         All of those transactions are visible, since other transactions follow them.
         """
         if self._last is not None:
-            for run in gtids_of(self._last.row.gtids).runs():
+            for run in decode_cached_gtid_set(self._last.row.gtids).runs():
                 self._executed.add(*run)
         return self._executed
 
-    async def end_before(self, row: Row, place: int) -> LogEnd | None:
+    async def end_before_transaction(self, row: Row, place: int) -> LogEnd | None:
         """Return the end of the log before the transaction with index `place` in the current row.
 
         Return None if that transaction is the first of the file.
         """
         if not place and not row.row.begins_in_transaction:
-            return await self.last_end()
+            return await self.end_of_last_transaction()
         batch = await self.batch(row)
-        executed = self._executed_before().copy()
+        executed = self._update_executed_set().copy()
         stop = int(batch.transaction_packets[place])
         return await self._end(batch, executed, self._passed, stop=stop)
 
-    async def last_end(self) -> LogEnd | None:
+    async def end_of_last_transaction(self) -> LogEnd | None:
         """Return the position and GTID set after the last transaction that the scan has passed, or
         None if there is none.
         """
@@ -126,28 +144,30 @@ class FileScan:
         Return None if the transaction at `place` is the first of the file.
         """
         if not place:
-            return await self.last_start()
+            return await self.last_transaction_start()
         batch = await self.batch(row)
         return row, batch.position_of(int(batch.transaction_packets[place - 1]))
 
-    async def last_start(self) -> tuple[Row, int] | None:
+    async def last_transaction_start(self) -> tuple[Row, int] | None:
         """Return the row and start position of the last transaction that the scan has passed, or
         None.
         """
         if self._last_begun is None:
             return None
-        batch, packets = await self._begun_batch(), self._last_begun.row.packets
+        batch, packets = await self._batch_of_last_start(), self._last_begun.row.packets
         last = int(np.count_nonzero(batch.transaction_packets < packets)) - 1
         return self._last_begun, batch.position_of(int(batch.transaction_packets[last]))
 
-    async def last_times(self) -> tuple[ServedBatch, Times] | None:
+    async def last_commit_times(self) -> tuple[ServedBatch, TransactionTimes] | None:
         """Return the last passed batch in which a transaction begins, with its commit times."""
         if self._last_begun is None:
             return None
-        batch = await self._begun_batch()
-        return batch, times_of(batch, self._last_begun.row.packets, file=self._walk.file)
+        batch = await self._batch_of_last_start()
+        return batch, read_transaction_times(
+            batch, self._last_begun.row.packets, file=self._walk.file
+        )
 
-    async def _begun_batch(self) -> ServedBatch:
+    async def _batch_of_last_start(self) -> ServedBatch:
         assert self._last_begun is not None
         return self._last_begun_batch or await self.batch(self._last_begun)
 
@@ -155,45 +175,47 @@ class FileScan:
         self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
     ) -> LogEnd:
         """Build the end of the log after the last transaction before the packet `stop`."""
-        runs = batch.runs_before(stop)
+        runs = batch.list_name_ranges_before(stop)
         for run in runs:
             executed.add(*run)
-        stop = behind_transaction(batch, stop)
+        stop = trim_to_transaction_end(batch, stop)
         file = self._walk.file
-        committed = _last_time(batch, stop, file)
+        committed = _last_commit_time(batch, stop, file)
         if not committed and self._last_begun is not None:
-            committed = _last_time(await self._begun_batch(), self._last_begun.row.packets, file)
+            committed = _last_commit_time(
+                await self._batch_of_last_start(), self._last_begun.row.packets, file
+            )
         return LogEnd(
             ordinal=file.ordinal,
             file=file.served_name,
-            position=position_at(batch, stop),
+            position=position_of_packet(batch, stop),
             executed=executed,
-            time=committed // MICROSECONDS,
-            fallen=fallen_of(executed, position.after(runs)),
+            time=committed // MICROSECONDS_PER_SECOND,
+            fallen=format_out_of_order_domains(executed, position.after(runs)),
         )
 
 
-def _last_time(batch: ServedBatch, packets: int, file: FileRow) -> int:
+def _last_commit_time(batch: ServedBatch, packets: int, file: FileRow) -> int:
     """Return the commit time of the last transaction that starts in the first `packets`, or 0."""
     times = commit_times(batch, packets, file=file)
     return int(times[-1]) if len(times) else 0
 
 
-def behind_transaction(batch: ServedBatch, stop: int) -> int:
+def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
     """Move `stop` back over events between transactions, to the packet after the last
     transaction.
     """
-    while stop and batch.event_type(stop - 1) in _BETWEEN_TRANSACTIONS:
+    while stop and batch.event_type(stop - 1) in _NON_TRANSACTION_EVENT_TYPES:
         stop -= 1
     return stop
 
 
-def position_at(batch: ServedBatch, packet: int) -> int:
+def position_of_packet(batch: ServedBatch, packet: int) -> int:
     """Return the position of the event that begins with this packet, or the end of the batch."""
     return batch.position_of(packet) if packet < batch.count else batch.meta.end_position
 
 
-def begins_transaction(row: Row) -> bool:
+def row_starts_transaction(row: Row) -> bool:
     """Return whether a committed transaction starts in the events that this row of the log's index
     covers.
     """

@@ -5,15 +5,15 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Final
 
-from kingbus.search.criteria import Criteria
+from kingbus.search.criteria import SearchCriteria
 from kingbus.statements.statement import DDL
 from kingbus.texts import counted
 
-SILENT_SECONDS_MAX: Final = 5
+SOURCE_SILENCE_SECONDS_MAX: Final = 5
 """A connected source sends events or heartbeats more often than this."""
 
 
-class Code(StrEnum):
+class SearchWarningCode(StrEnum):
     """The codes of the warnings about what a search could not see. The values are part of the
     API.
     """
@@ -31,22 +31,22 @@ class Code(StrEnum):
     RENAMES_UNREAD = "renames-unread"
 
 
-Limits = dict[Code, str]
+SearchWarnings = dict[SearchWarningCode, str]
 """The warnings of a search, as a sentence for each code. Empty sentences are ignored."""
 
 
-def joined(limits: Limits) -> str:
+def joined(limits: SearchWarnings) -> str:
     """Join the sentences into one warning."""
     return "; ".join(filter(None, limits.values()))
 
 
-def limits_as_json(limits: Limits) -> dict[str, Any]:
+def warnings_as_json(limits: SearchWarnings) -> dict[str, Any]:
     """Return the `warning` and `warnings` fields for the last line of a search's JSON answer."""
     coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
     return {"warning": joined(limits) or None, "warnings": coded}
 
 
-def not_logged(criteria: Criteria) -> str:
+def explain_unlogged_changes(criteria: SearchCriteria) -> str:
     """Explain which matching changes a search with these criteria cannot find, or return ""."""
     reasons = []
     if criteria.text and criteria.kind != DDL:
@@ -55,7 +55,7 @@ def not_logged(criteria: Criteria) -> str:
             "(binlog_rows_query_log_events, binlog_annotate_row_events), so try --table and --kind "
             "without --statement"
         )
-    if (criteria.has_tables or criteria.kind) and criteria.kind != DDL:
+    if (criteria.has_table_condition or criteria.kind) and criteria.kind != DDL:
         reasons.append(
             "rows changed by a foreign key's cascade may not be logged, so try the parent table"
         )
@@ -67,12 +67,12 @@ def not_logged(criteria: Criteria) -> str:
         reasons.append("TRUNCATE and DROP are of the kind ddl")
     if any(table.schema.startswith("!") for table in criteria.tables):
         reasons.append("! excludes only next to another pattern, as in '*.*,!DB.TABLE'")
-    if criteria.has_tables or criteria.kind or criteria.text:
+    if criteria.has_table_condition or criteria.kind or criteria.text:
         reasons.append("nothing is logged with sql_log_bin=0")
     return "; ".join(reasons)
 
 
-def no_connection(count: int) -> str:
+def warn_unknown_connection(count: int) -> str:
     """Warn of `count` possible matches whose connection is not logged; "" for none."""
     if not count:
         return ""
@@ -82,14 +82,16 @@ def no_connection(count: int) -> str:
     )
 
 
-def not_received(receiver: Mapping[str, Any], *, until: float | None, now: float) -> str:
+def explain_receiver_lag(receiver: Mapping[str, Any], *, until: float | None, now: float) -> str:
     """Explain why the relay may lack transactions up to `until`, or return "" if nothing suggests
     it.
 
     `receiver` is the status of the leader's receiver, which has fewer keys if the leader runs an
     earlier version.
     """
-    complete, last = (_seconds(receiver.get(key)) for key in ("received_until", "last_received"))
+    complete, last = (
+        _parse_unix_time(receiver.get(key)) for key in ("received_until", "last_received")
+    )
     if not receiver["mysql_addr"] or (until is not None and until <= complete):
         return ""
     heard = max(last, complete and complete - (receiver.get("clock_difference_seconds") or 0))
@@ -97,7 +99,7 @@ def not_received(receiver: Mapping[str, Any], *, until: float | None, now: float
         why = f"the receiver is not running ({receiver['status']})"
     elif behind := receiver["seconds_behind_source"]:
         why = f"the receiver is {behind} s behind the source"
-    elif heard and now - heard > SILENT_SECONDS_MAX:
+    elif heard and now - heard > SOURCE_SILENCE_SECONDS_MAX:
         why = f"the source has been silent for {now - heard:.0f} s"
     else:
         return ""
@@ -105,5 +107,5 @@ def not_received(receiver: Mapping[str, Any], *, until: float | None, now: float
     return f"the relay may be behind: {why}, so only what was received{since} was searched"
 
 
-def _seconds(text: str | None) -> float:
+def _parse_unix_time(text: str | None) -> float:
     return datetime.fromisoformat(text).timestamp() if text else 0.0

@@ -8,16 +8,21 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, ReadableBinlog, Row
 from kingbus.relay.walk import FileWalk
-from kingbus.search.commit_times import file_is_later, file_is_over, latest_commit_time, times_of
+from kingbus.search.commit_times import (
+    file_committed_by,
+    file_started_after,
+    latest_commit_time,
+    read_transaction_times,
+)
 from kingbus.search.doubts import EndUncertainty
-from kingbus.search.file_scan import FileScan, begins_transaction
+from kingbus.search.file_scan import FileScan, row_starts_transaction
 
 NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""
-BEYOND_BYTES: Final = 16 << 20
-BEYOND_ROWS: Final = 4096
+LOOKAHEAD_BYTES: Final = 16 << 20
+LOOKAHEAD_INDEX_ROWS: Final = 4096
 """How many bytes and index rows after a recovery's cut-off are searched for transactions with
 earlier timestamps.
 """
@@ -36,33 +41,33 @@ class FirstLaterTransaction:
     position: int
 
 
-class Moments:
+class CommitTimeSearch:
     """A search by time in the log's current files, numbered from 0. Times are in microseconds."""
 
-    def __init__(self, log: Readable) -> None:
+    def __init__(self, log: ReadableBinlog) -> None:
         self._log = log
         self.files = list(log.state.files)
 
-    async def first_later(
+    async def find_first_committed_after(
         self, limit: int, doubts: EndUncertainty | None = None
     ) -> FirstLaterTransaction | None:
         """Find the first transaction that may have been committed after the time `limit`, or None.
 
         The transactions that are read before it are recorded in `doubts`.
         """
-        for number in await self.files_reaching_past(limit):
+        for number in await self.files_with_commits_after(limit):
             file = self.files[number]
             scan = FileScan(self._log, file)
             near = await self.near(file, limit)
             while (row := await scan.next_row()) is not None:
-                if row.index < near or not begins_transaction(row):
+                if row.index < near or not row_starts_transaction(row):
                     continue
                 batch = await scan.batch(row)
-                times = times_of(batch, row.row.packets, file=file)
+                times = read_transaction_times(batch, row.row.packets, file=file)
                 is_later = times.latest > limit
                 place = int(is_later.argmax()) if is_later.any() else len(is_later)
                 if doubts is not None:
-                    doubts.take_before(batch, times, place)
+                    doubts.record_before_end(batch, times, place)
                 if place < len(is_later):
                     position = batch.position_of(int(batch.transaction_packets[place]))
                     return FirstLaterTransaction(
@@ -78,47 +83,47 @@ class Moments:
         """
         first, size, rows = later.row.first, 0, 0
         for file in self.files[later.file :]:
-            if not first and file_is_later(file, doubts.limit):
+            if not first and file_started_after(file, doubts.limit):
                 return
             walk = FileWalk(self._log, file, first=first)
             while (row := await walk.next_row()) is not None:
-                if begins_transaction(row):
+                if row_starts_transaction(row):
                     batch = await walk.batch(row)
-                    times = times_of(batch, row.row.packets, file=file)
+                    times = read_transaction_times(batch, row.row.packets, file=file)
                     place = batch.transactions_before(later.position) if first else 0
                     if place < len(times.time):
-                        doubts.take_after(batch, times, place)
+                        doubts.record_after_end(batch, times, place)
                 size, rows = size + row.row.bytes, rows + 1
-                if size >= BEYOND_BYTES or rows >= BEYOND_ROWS:
+                if size >= LOOKAHEAD_BYTES or rows >= LOOKAHEAD_INDEX_ROWS:
                     return
             first = 0
 
-    async def files_reaching_past(self, limit: int) -> list[int]:
+    async def files_with_commits_after(self, limit: int) -> list[int]:
         """Return the numbers of the files that may have a transaction committed after `limit`."""
         following = [*self.files[1:], None]
         left = [
             number
             for number, file in enumerate(self.files)
-            if not file_is_over(file, following[number], limit)
+            if not file_committed_by(file, following[number], limit)
         ]
         # Without times of receipt, only a transaction that follows a file confirms its timestamps.
         while (
             left
             and left[0]
             and not self.files[left[0] - 1].last_received
-            and await self._begins_later(self.files[left[0]], limit)
+            and await self._first_commit_is_after(self.files[left[0]], limit)
         ):
             left.insert(0, left[0] - 1)
         return left
 
-    async def _begins_later(self, file: FileRow, limit: int) -> bool:
+    async def _first_commit_is_after(self, file: FileRow, limit: int) -> bool:
         """Return whether the file's first transaction may be after `limit`, or the file has
         none.
         """
         walk = FileWalk(self._log, file)
         while (row := await walk.next_row()) is not None:
-            if begins_transaction(row):
-                times = times_of(await walk.batch(row), row.row.packets, file=file)
+            if row_starts_transaction(row):
+                times = read_transaction_times(await walk.batch(row), row.row.packets, file=file)
                 return bool(times.latest[0] > limit)
         return True
 
@@ -130,7 +135,7 @@ class Moments:
         bisected.
         """
         low, high, index = file.start_position, file.end_position, 0
-        while file.first_index < INDEX_BASE and high - low > NEAR_BYTES:
+        while file.first_index < ARCHIVED_ROW_INDEX_BASE and high - low > NEAR_BYTES:
             middle = (low + high) // 2
             row = await self._log.find_row(file, middle)
             if row is None:

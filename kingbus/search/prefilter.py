@@ -11,50 +11,52 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.packet_layout import EVENT_AT
-from kingbus.binlog.table_map import BODY_AT
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.relay.contents import (
-    ANNOTATIONS,
+    ANNOTATION_EVENT_MASK,
     COMPRESSED,
-    ROWS,
+    ROW_EVENT_MASK,
     Contents,
     Types,
-    folded,
-    mapped_tables,
-    statements_in,
+    build_event_type_mask,
+    casefold_identifier,
+    get_packet_event_types,
+    locate_batch_statements,
+    map_table_ids_to_names,
     table_ids,
-    type_table,
-    types_of,
 )
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.search.criteria import Criteria
+from kingbus.search.criteria import SearchCriteria
 from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 
-_WORDS_MAX: Final = 3
+_SEARCH_WORDS_MAX: Final = 3
 """The most words of a phrase that are looked for. Each word takes a pass over the batch."""
 
-_Flags = npt.NDArray[np.bool_]
+_BoolArray = npt.NDArray[np.bool_]
 
-_ROWS: Final = {
-    kind: type_table(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
+_ROW_EVENT_TYPES_BY_KIND: Final = {
+    kind: build_event_type_mask(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
     for kind in (INSERT, UPDATE, DELETE)
 }
-_OF_ANY_SIZE: Final = COMPRESSED | type_table(*(it for it in EventType if "COMPRESSED" in it.name))
-_LOWER: Final = np.arange(256, dtype=np.uint8)
-_LOWER[65:91] += 32
+_IS_COMPRESSED_EVENT: Final = COMPRESSED | build_event_type_mask(
+    *(it for it in EventType if "COMPRESSED" in it.name)
+)
+_ASCII_LOWERCASE_TABLE: Final = np.arange(256, dtype=np.uint8)
+_ASCII_LOWERCASE_TABLE[65:91] += 32
 
 
-def _word(text: str) -> int:
+def _first_four_bytes(text: str) -> int:
     return int.from_bytes(text.encode()[:4], "little")
 
 
-_KIND_OF_WORD: Final = {
-    **dict.fromkeys(map(_word, ("insert", "replace", "load")), INSERT),
-    _word("update"): UPDATE,
-    _word("delete"): DELETE,
-    **dict.fromkeys(map(_word, ("create", "drop", "alter", "truncate", "rename")), DDL),
+_KIND_BY_FIRST_WORD: Final = {
+    **dict.fromkeys(map(_first_four_bytes, ("insert", "replace", "load")), INSERT),
+    _first_four_bytes("update"): UPDATE,
+    _first_four_bytes("delete"): DELETE,
+    **dict.fromkeys(map(_first_four_bytes, ("create", "drop", "alter", "truncate", "rename")), DDL),
 }
 """The kind of a statement by its first four letters. Other words may start statements of any
 kind.
@@ -67,7 +69,7 @@ class Prefilter:
     The order matters because it remembers the table ids of the requested tables.
     """
 
-    def __init__(self, criteria: Criteria, *, crc_bytes: int) -> None:
+    def __init__(self, criteria: SearchCriteria, *, crc_bytes: int) -> None:
         self._criteria = criteria
         self._tables = criteria.candidates
         self._crc_bytes = crc_bytes
@@ -78,43 +80,46 @@ class Prefilter:
         criteria = self._criteria
         if not self._tables and not criteria.kind and not criteria.text:
             return None
-        types = types_of(batch, count)
+        types = get_packet_event_types(batch, count)
         parts = [np.flatnonzero(COMPRESSED[types])]
         if criteria.text:
             parts.append(self._texts(batch, types))
         else:
-            parts += [self._with_rows(batch, types), self._statements(batch, types)]
+            parts += [
+                self._find_row_candidates(batch, types),
+                self._find_statement_candidates(batch, types),
+            ]
         return np.unique(np.concatenate(parts))
 
     def statements(self, batch: ServedBatch, count: int) -> Numbers:
         """Return the packets with statements that may match, except inside compressed
         transactions.
         """
-        types = types_of(batch, count)
+        types = get_packet_event_types(batch, count)
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
-        return np.union1d(compressed, self._statements(batch, types))
+        return np.union1d(compressed, self._find_statement_candidates(batch, types))
 
-    def may_be_large(self, batch: ServedBatch, starts: Numbers, count: int) -> _Flags:
+    def may_have_enough_rows(self, batch: ServedBatch, starts: Numbers, count: int) -> _BoolArray:
         """Return for each transaction whether it is large enough for `min_rows`, at a byte per
         row.
         """
-        types = types_of(batch, count)
-        room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * ROWS[types]
-        room[_OF_ANY_SIZE[types]] = np.inf
-        room[self._statements(batch, types)] = np.inf
+        types = get_packet_event_types(batch, count)
+        room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * ROW_EVENT_MASK[types]
+        room[_IS_COMPRESSED_EVENT[types]] = np.inf
+        room[self._find_statement_candidates(batch, types)] = np.inf
         return np.add.reduceat(room, starts) >= self._criteria.min_rows
 
     # -- changed rows -----------------------------------------------------------------------
 
-    def _with_rows(self, batch: ServedBatch, types: Types) -> Numbers:
+    def _find_row_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
         tables, kind = self._tables, self._criteria.kind
         if kind == DDL:
-            return _NONE
-        rows = np.flatnonzero(_ROWS[kind][types]) if kind else _NONE
+            return _NO_PACKETS
+        rows = np.flatnonzero(_ROW_EVENT_TYPES_BY_KIND[kind][types]) if kind else _NO_PACKETS
         if not tables:
             return rows
         every = np.flatnonzero(types == EventType.TABLE_MAP)
-        maps = reduce(np.union1d, (_maps_of(table, batch, every) for table in tables))
+        maps = reduce(np.union1d, (_find_table_maps(table, batch, every) for table in tables))
         if not kind:
             return maps
         self._ids.update(table_ids(batch, maps).tolist())
@@ -122,19 +127,21 @@ class Prefilter:
 
     # -- statements -------------------------------------------------------------------------
 
-    def _statements(self, batch: ServedBatch, types: Types) -> Numbers:
+    def _find_statement_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
         """Return the statements that may be of the requested kind and name a requested table or
         schema.
         """
-        queries, _, texts, ends = statements_in(batch, types, crc_bytes=self._crc_bytes)
+        queries, _, texts, ends = locate_batch_statements(batch, types, crc_bytes=self._crc_bytes)
         if not len(queries):
             return queries
         data = np.frombuffer(batch.packets, np.uint8)
         if self._criteria.kind:
             words = np.zeros(len(queries), dtype=np.int64)
             for byte in range(4):
-                words |= _LOWER[data[texts + byte]].astype(np.int64) << (8 * byte)
-            others = [word for word, does in _KIND_OF_WORD.items() if does != self._criteria.kind]
+                words |= _ASCII_LOWERCASE_TABLE[data[texts + byte]].astype(np.int64) << (8 * byte)
+            others = [
+                word for word, does in _KIND_BY_FIRST_WORD.items() if does != self._criteria.kind
+            ]
             matters = ~np.isin(words, others)
             queries, texts, ends = queries[matters], texts[matters], ends[matters]
         names = _statement_keywords(self._tables)
@@ -151,9 +158,9 @@ class Prefilter:
     # -- text -------------------------------------------------------------------------------
 
     def _texts(self, batch: ServedBatch, types: Types) -> Numbers:
-        statements = statements_in(batch, types, crc_bytes=self._crc_bytes)[0]
-        texts = np.union1d(statements, np.flatnonzero(ANNOTATIONS[types]))
-        words = _words(self._criteria.text)
+        statements = locate_batch_statements(batch, types, crc_bytes=self._crc_bytes)[0]
+        texts = np.union1d(statements, np.flatnonzero(ANNOTATION_EVENT_MASK[types]))
+        words = _longest_search_words(self._criteria.text)
         if not words or not len(texts):
             return texts
         data = bytes(batch.packets).lower()
@@ -168,21 +175,25 @@ class Prefilter:
         return np.intersect1d(texts, np.array(found, dtype=np.int64))
 
 
-_NONE: Final = np.zeros(0, dtype=np.int64)
+_NO_PACKETS: Final = np.zeros(0, dtype=np.int64)
 
 
-def _maps_of(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
+def _find_table_maps(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
     """Return those of the TABLE_MAP packets `maps` that describe the table."""
     if str(table).isascii():
         data = np.frombuffer(batch.packets, np.uint8)
-        return maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
+        return maps[
+            _match_table_names(
+                data, batch.offsets[maps] + PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET, table
+            )
+        ]
     # Non-ASCII names cannot be case-folded byte by byte, so compare the folded names.
-    named = mapped_tables(batch, maps).items()
+    named = map_table_ids_to_names(batch, maps).items()
     own = [number for number, names in named if any(_is_same_table(table, *it) for it in names)]
     return maps[np.isin(table_ids(batch, maps), own)]
 
 
-def may_match(criteria: Criteria, contents: Contents | None) -> bool:
+def may_match(criteria: SearchCriteria, contents: Contents | None) -> bool:
     """Return whether a part of the log may contain a match, judging only by the stored summary of
     its `contents`.
 
@@ -192,7 +203,7 @@ def may_match(criteria: Criteria, contents: Contents | None) -> bool:
         return True
     if criteria.text:
         return contents.has_annotations or all(
-            map(contents.may_contain_word, _words(criteria.text) or [b""])
+            map(contents.may_contain_word, _longest_search_words(criteria.text) or [b""])
         )
     tables = criteria.candidates
     if not tables and not criteria.kind:
@@ -204,7 +215,9 @@ def may_match(criteria: Criteria, contents: Contents | None) -> bool:
 def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> bool:
     if kind == DDL or contents.tables is None:
         return kind != DDL
-    events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]
+    events = [
+        each for each in contents.tables if not kind or _ROW_EVENT_TYPES_BY_KIND[kind][each[2]]
+    ]
     if not tables:
         return bool(events)
     # A row event without names belongs to a table whose TABLE_MAP was in the previous batch, so it
@@ -217,21 +230,23 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> 
 
 
 def _is_same_table(table: Table, schema: bytes, name: bytes) -> bool:
-    """Return whether this schema and name, both case-folded by `folded`, belong to the table."""
-    is_named = table.name == ALL_TABLES or name == folded(table.name.encode())
-    return is_named and schema == folded(table.schema.encode())
+    """Return whether this schema and name, both case-folded by `casefold_identifier`, belong to the
+    table.
+    """
+    is_named = table.name == ALL_TABLES or name == casefold_identifier(table.name.encode())
+    return is_named and schema == casefold_identifier(table.schema.encode())
 
 
 def _statement_keywords(tables: tuple[Table, ...]) -> list[bytes]:
     """Return keywords of which every statement about these tables contains at least one. The list
     is empty if no such keywords are certain.
     """
-    names = names_in_text(tables)
+    names = table_names_in_sql(tables)
     # Servers log any call of a function that writes as a SELECT, even a call by DO or SET.
     return [*names, b"database", b"schema", b"select"] if names else []
 
 
-def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
+def table_names_in_sql(tables: tuple[Table, ...]) -> list[bytes]:
     """Return the tables' names as they appear in a lower-cased statement; none if uncertain."""
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
@@ -242,28 +257,28 @@ def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
     return [table.name.lower().encode() for table in tables]
 
 
-def _words(text: str) -> list[bytes]:
+def _longest_search_words(text: str) -> list[bytes]:
     """Return the longest words that every statement with this phrase must contain."""
-    return [word.encode() for word in sorted(phrase_of(text).words, key=len)[-_WORDS_MAX:]]
+    return [word.encode() for word in sorted(phrase_of(text).words, key=len)[-_SEARCH_WORDS_MAX:]]
 
 
-def _with_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> Numbers:
+def _match_table_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> Numbers:
     """Return the indexes of the offsets at which the table's length-prefixed schema and name
     stand.
     """
-    found = _with_text(data, places, table.schema)
+    found = _match_prefixed_text(data, places, table.schema)
     if table.name == ALL_TABLES:
         return found
     behind = places[found] + len(table.schema.encode()) + 2
-    return found[_with_text(data, behind, table.name)]
+    return found[_match_prefixed_text(data, behind, table.name)]
 
 
-def _with_text(data: npt.NDArray[np.uint8], places: Numbers, text: str) -> Numbers:
+def _match_prefixed_text(data: npt.NDArray[np.uint8], places: Numbers, text: str) -> Numbers:
     """Return the indexes of the offsets at which this length-prefixed text stands, in any case."""
-    letters = _LOWER[np.frombuffer(text.encode(), np.uint8)]
+    letters = _ASCII_LOWERCASE_TABLE[np.frombuffer(text.encode(), np.uint8)]
     found = np.flatnonzero(data[places] == len(letters))
     for number, letter in enumerate(letters.tolist(), start=1):
         if not len(found):
             break
-        found = found[_LOWER[data[places[found] + number]] == letter]
+        found = found[_ASCII_LOWERCASE_TABLE[data[places[found] + number]] == letter]
     return found

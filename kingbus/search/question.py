@@ -12,54 +12,72 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, each_gtid, format_gtid
-from kingbus.binlog.mariadb_gtid import is_key, key_of, parse_gtid
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid, iter_gtid_strings
+from kingbus.binlog.mariadb_gtid import is_mariadb_key, make_domain_server_key, parse_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.relay.served_rows import Readable, ServedState
-from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.connections import restarts
-from kingbus.search.criteria import Criteria, Found
-from kingbus.search.ends import EndError
-from kingbus.search.limits import Code, Limits, no_connection, not_logged
-from kingbus.search.search import Search, find_beside
+from kingbus.relay.served_rows import ReadableBinlog, ServedState
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
+from kingbus.search.connections import find_files_after_restart
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
+from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.limits import (
+    SearchWarningCode,
+    SearchWarnings,
+    explain_unlogged_changes,
+    warn_unknown_connection,
+)
+from kingbus.search.search import Search, find_transactions_around
 from kingbus.search.times import TimeError, parse_time
-from kingbus.search.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
+from kingbus.search.xa_outcomes import (
+    XA_PREPARED_OUTCOME,
+    XA_ROLLED_BACK_OUTCOME,
+    resolve_xa_outcomes,
+)
 from kingbus.state.gaps import missing_before, purged_before_first_file
-from kingbus.statements.statement import KINDS, Table
-from kingbus.texts import plain
+from kingbus.statements.statement import CHANGE_KINDS, Table
+from kingbus.texts import escape_and_truncate
 
-OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to", "connection")
-SELECTED_MAX: Final = 200_000
+SEARCH_OPTION_NAMES: Final = (
+    "table",
+    "kind",
+    "gtid",
+    "statement",
+    "time",
+    "from",
+    "to",
+    "connection",
+)
+SELECTED_TRANSACTIONS_MAX: Final = 200_000
 """The most transactions that are undone or left out at once."""
-FOUND_MAX: Final = 250_000
+SEARCH_RESULTS_MAX: Final = 250_000
 """The most results of one search. It exceeds SELECTED_MAX, so that a selection can be known to be
 complete.
 """
 PROGRESS_SECONDS: Final = 0.5
-REPORTED_AT_ONCE: Final = 200
+RESULTS_PER_REPORT: Final = 200
 """How many results are reported in one iteration of the event loop, which takes some
 milliseconds.
 """
 HELD_MAX: Final = 10_000
 """The most results that are held back while they wait for the outcomes of XA transactions."""
-_NAMED_MAX: Final = 500
-_IN_GAP: Final = "is in an accepted gap, and was never received"
+_WARNING_LIST_CHARS_MAX: Final = 500
+_IN_GAP_MESSAGE: Final = "is in an accepted gap, and was never received"
 
 Facts = Mapping[str, Any]
-Report = Callable[[Sequence[Facts]], Awaitable[None]]
+ResultCallback = Callable[[Sequence[Facts]], Awaitable[None]]
 """A callback that receives results as `{"found": …}`, several at once, and regular progress as
 `{"read": …, "size": …}`.
 """
 
 
-class QuestionError(KingbusError):
+class SearchOptionError(KingbusError):
     """The options of a transaction search are invalid. The message begins with the name of the
     option.
     """
 
 
-class Question:
+class SearchRequest:
     """The parsed options of one search.
 
     If `moment` is set, the search asks for the transactions next to that time, and has no other
@@ -74,26 +92,26 @@ class Question:
         try:
             gtids = transactions(given["gtid"]) if given.get("gtid") else None
         except MalformedGtidSetError as error:
-            raise QuestionError(f"gtid: {error}") from error
+            raise SearchOptionError(f"gtid: {error}") from error
         self.limit = limit
-        self.moment = _microseconds(given, "time")
+        self.moment = _parse_time_option(given, "time")
         self.criteria = replace(
-            _of_tables(given.get("table", "")),
-            kind=_kind(given.get("kind", "")),
+            _parse_table_criteria(given.get("table", "")),
+            kind=_parse_change_kind(given.get("kind", "")),
             text=given.get("statement", ""),
             gtids=gtids,
-            since=_microseconds(given, "from"),
-            until=_microseconds(given, "to", may_be_future=True),
+            since=_parse_time_option(given, "from"),
+            until=_parse_time_option(given, "to", may_be_future=True),
             min_rows=min_rows,
             connection=int(given.get("connection") or 0),
         )
-        if self.moment is not None and self.criteria != Criteria():
-            raise QuestionError(
+        if self.moment is not None and self.criteria != SearchCriteria():
+            raise SearchOptionError(
                 "time cannot be combined with other conditions; for a range use from and to"
             )
         since, until = self.criteria.since, self.criteria.until
         if since is not None and until is not None and since > until:
-            raise QuestionError("from is later than to")
+            raise SearchOptionError("from is later than to")
 
 
 def transactions(text: str) -> GtidSet:
@@ -108,45 +126,45 @@ def transactions(text: str) -> GtidSet:
             found.update(GtidSet.parse(part))
         else:
             domain, server, sequence = gtid
-            found.add(key_of(domain, server), "", sequence, sequence)
+            found.add(make_domain_server_key(domain, server), "", sequence, sequence)
     return found
 
 
-def text_for_search(gtids: GtidSet) -> str:
+def format_transaction_set(gtids: GtidSet) -> str:
     """Format a set so that `transactions`, which reads `0-1-9` as one GTID, parses the same set."""
     ones = GtidSet()
     for uuid, tag, first, _ in gtids.runs():
-        if first == 1 and is_key(uuid):
+        if first == 1 and is_mariadb_key(uuid):
             ones.add(uuid, tag, 1, 1)
-    return ",".join(filter(None, [*each_gtid(ones), str(gtids.subtract(ones))]))
+    return ",".join(filter(None, [*iter_gtid_strings(ones), str(gtids.subtract(ones))]))
 
 
-def _of_tables(text: str) -> Criteria:
+def _parse_table_criteria(text: str) -> SearchCriteria:
     """Build the search criteria for the `table` option. The text is either a list as `--tables`
     takes it, or one unquoted name with unusual characters.
     """
     if not text:
-        return Criteria()
+        return SearchCriteria()
     try:
-        return Criteria.of_tables(TablePatterns.parse(text))
+        return SearchCriteria.for_table_patterns(TablePatterns.parse(text))
     except ValueError as error:
         schema, _, name = text.partition(".")
         if "`" in text or "," in text or "%" in text or "*" in text:
-            raise QuestionError(f"table {error}") from error
+            raise SearchOptionError(f"table {error}") from error
         if not (schema and name):
             hint = "Write SCHEMA.TABLE, or SCHEMA.* for all."
-            raise QuestionError(f"table: {text!r} has no schema", hint=hint) from error
-        return Criteria(tables=(Table(schema, name),))
+            raise SearchOptionError(f"table: {text!r} has no schema", hint=hint) from error
+        return SearchCriteria(tables=(Table(schema, name),))
 
 
-def _kind(text: str) -> str:
+def _parse_change_kind(text: str) -> str:
     kind = text.lower()
-    if kind and kind not in KINDS:
-        raise QuestionError(f"kind: {text!r} is not one of {', '.join(KINDS)}")
+    if kind and kind not in CHANGE_KINDS:
+        raise SearchOptionError(f"kind: {text!r} is not one of {', '.join(CHANGE_KINDS)}")
     return kind
 
 
-def _microseconds(
+def _parse_time_option(
     given: Mapping[str, str], name: str, *, may_be_future: bool = False
 ) -> int | None:
     if not given.get(name):
@@ -154,10 +172,10 @@ def _microseconds(
     try:
         found = parse_time(given[name], zone=UTC)
     except TimeError as error:
-        raise QuestionError(f"{name}: {error}", hint=error.hint) from error
+        raise SearchOptionError(f"{name}: {error}", hint=error.hint) from error
     if found > datetime.now(UTC) and not may_be_future:
-        raise EndError(f"{name}: {found.isoformat(sep=' ')} is in the future")
-    return round(found.timestamp() * MICROSECONDS)
+        raise LogEndNotFoundError(f"{name}: {found.isoformat(sep=' ')} is in the future")
+    return round(found.timestamp() * MICROSECONDS_PER_SECOND)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,22 +188,26 @@ class SearchSummary:
 
     is_cut: bool
     is_empty: bool
-    limits: Limits
+    limits: SearchWarnings
 
 
-async def answer(log: Readable, question: Question, report: Report) -> SearchSummary:
+async def answer(
+    log: ReadableBinlog, question: SearchRequest, report: ResultCallback
+) -> SearchSummary:
     """Run the search, and pass the results to `report`, oldest first.
 
     Raises EndError for a moment before all transactions, and any error of reading the log.
     """
     if question.moment is not None:
-        before, after = await find_beside(log, question.moment)
+        before, after = await find_transactions_around(log, question.moment)
         for side, found in (("before", before), ("after", after)):
-            for ended in await with_outcomes(log, [found] if found else []):
+            for ended in await resolve_xa_outcomes(log, [found] if found else []):
                 await report([{"found": {**found_as_json(ended), "side": side}}])
-        return SearchSummary(is_cut=False, is_empty=False, limits=await outside(log, question))
+        return SearchSummary(
+            is_cut=False, is_empty=False, limits=await warn_outside_log(log, question)
+        )
     search = Search(log, question.criteria, limit=question.limit, follows_renames=True)
-    results = _Results(log, question.criteria, report)
+    results = _ResultReporter(log, question.criteria, report)
     reported_at = trio.current_time()
     while (part := await search.step()) is not None:
         await results.add(part)
@@ -193,37 +215,39 @@ async def answer(log: Readable, question: Question, report: Report) -> SearchSum
             await report([{"read": search.progress.read, "size": search.progress.size}])
             reported_at = trio.current_time()
     await results.flush()
-    limits = await outside(log, question)
+    limits = await warn_outside_log(log, question)
     if search.unread:
-        limits[Code.RENAMES_UNREAD] = (
+        limits[SearchWarningCode.RENAMES_UNREAD] = (
             "a table that was renamed later may be found only by the name that it had at the "
             f"time, because the later log cannot be read: {search.unread}"
         )
     if question.criteria.connection:
-        limits[Code.NO_CONNECTION] = no_connection(search.unnamed)
-        limits[Code.CONNECTION_REUSED] = await results.reuse()
+        limits[SearchWarningCode.NO_CONNECTION] = warn_unknown_connection(search.unnamed)
+        limits[SearchWarningCode.CONNECTION_REUSED] = await results.connection_reuse_warning()
     return SearchSummary(
         is_cut=search.left <= 0, is_empty=results.is_empty, limits=limits | dict(results.limits())
     )
 
 
-class _Results:
+class _ResultReporter:
     """Reports search results, holding them back after an XA transaction to look up outcomes in
     bulk.
     """
 
-    def __init__(self, log: Readable, criteria: Criteria, report: Report) -> None:
+    def __init__(
+        self, log: ReadableBinlog, criteria: SearchCriteria, report: ResultCallback
+    ) -> None:
         self.is_empty = True
         self._log = log
         self._criteria = criteria
         self._report = report
-        self._held: list[Found] = []
+        self._held: list[FoundTransaction] = []
         self._prepared: list[str] = []
         self._left_out: list[str] = []
         self._first_file = self._last_file = ""
         self._servers: set[int] = set()
 
-    async def add(self, part: Sequence[Found]) -> None:
+    async def add(self, part: Sequence[FoundTransaction]) -> None:
         is_waiting = bool(self._held) or any(found.xid for found in part)
         self._held += part
         if not is_waiting or len(self._held) >= HELD_MAX:
@@ -231,31 +255,34 @@ class _Results:
 
     async def flush(self) -> None:
         criteria, held, self._held = self._criteria, self._held, []
-        wants_changes = any((criteria.has_tables, criteria.kind, criteria.text, criteria.min_rows))
+        wants_changes = any(
+            (criteria.has_table_condition, criteria.kind, criteria.text, criteria.min_rows)
+        )
         listed = []
-        for found in await with_outcomes(self._log, held):
+        for found in await resolve_xa_outcomes(self._log, held):
             name = found.gtid or f"{found.file}:{found.position}"
-            if found.xa == PREPARED:
+            if found.xa == XA_PREPARED_OUTCOME:
                 self._prepared.append(name)
-            if found.xa == ROLLED_BACK and wants_changes:
+            if found.xa == XA_ROLLED_BACK_OUTCOME and wants_changes:
                 self._left_out.append(name)
             else:
                 listed.append(found)
                 self.is_empty = False
                 self._first_file, self._last_file = self._first_file or found.file, found.file
                 self._servers.add(found.server_id)
-        for at in range(0, len(listed), REPORTED_AT_ONCE):
-            some = listed[at : at + REPORTED_AT_ONCE]
+        for at in range(0, len(listed), RESULTS_PER_REPORT):
+            some = listed[at : at + RESULTS_PER_REPORT]
             await self._report([{"found": found_as_json(found)} for found in some])
 
-    async def reuse(self) -> str:
+    async def connection_reuse_warning(self) -> str:
         """Return a warning if the results may come from several connections with one id, or else
         "".
         """
-        files = await restarts(self._log, self._first_file, self._last_file)
+        files = await find_files_after_restart(self._log, self._first_file, self._last_file)
         if files:
             times = (
-                f"{time_text(f.start.created * MICROSECONDS)} ({f.served_name})" for f in files
+                f"{time_text(f.start.created * MICROSECONDS_PER_SECOND)} ({f.served_name})"
+                for f in files
             )
             why = f"the source seems to have been restarted or replaced at {', '.join(times)}"
         elif len(self._servers) > 1:
@@ -264,22 +291,26 @@ class _Results:
             return ""
         return (
             f"these may be different connections with the id {self._criteria.connection}, since a "
-            f"server counts anew at each start: {plain(why, _NAMED_MAX)}"
+            f"server counts anew at each start: {escape_and_truncate(why, _WARNING_LIST_CHARS_MAX)}"
         )
 
-    def limits(self) -> Iterator[tuple[Code, str]]:
+    def limits(self) -> Iterator[tuple[SearchWarningCode, str]]:
         for code, what, names in (
-            (Code.XA_ROLLED_BACK, "rolled back, and are not listed", self._left_out),
-            (Code.XA_PREPARED, "only prepared, as far as the log goes", self._prepared),
+            (SearchWarningCode.XA_ROLLED_BACK, "rolled back, and are not listed", self._left_out),
+            (
+                SearchWarningCode.XA_PREPARED,
+                "only prepared, as far as the log goes",
+                self._prepared,
+            ),
         ):
             if names:
-                named = plain(", ".join(names), _NAMED_MAX)
+                named = escape_and_truncate(", ".join(names), _WARNING_LIST_CHARS_MAX)
                 yield code, f"XA transactions that were {what}: {named}"
         if self.is_empty:
-            yield Code.NOT_LOGGED, not_logged(self._criteria)
+            yield SearchWarningCode.NOT_LOGGED, explain_unlogged_changes(self._criteria)
 
 
-async def outside(log: Readable, question: Question) -> Limits:
+async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> SearchWarnings:
     """Return warnings about requested times or GTIDs that the log does not have.
 
     Errors of reading the log are passed on.
@@ -292,23 +323,28 @@ async def outside(log: Readable, question: Question) -> Limits:
     early = f"log and archive only begin at {time_text(begins)}" if is_early else ""
     gtids = criteria.gtids
     if gtids is None:
-        return {Code.BEFORE_LOG: early, Code.GAP: _gaps_in_time(state, question, older)}
+        return {
+            SearchWarningCode.BEFORE_LOG: early,
+            SearchWarningCode.GAP: _warn_gaps_in_time_range(state, question, older),
+        }
 
     def said(missing: GtidSet, why: str) -> str:
         return f"{_format_gtids(missing)} {why}" if missing else ""
 
-    def compare() -> Limits:
+    def compare() -> SearchWarnings:
         too_old = said(gtids.intersect(older), "is older than log and archive")
         return {
-            Code.BEFORE_LOG: "; ".join(filter(None, [early, too_old])),
-            Code.GAP: said(gtids.intersect(state.purged).subtract(older), _IN_GAP),
-            Code.NOT_IN_LOG: said(gtids.subtract(state.executed), "is not in the log"),
+            SearchWarningCode.BEFORE_LOG: "; ".join(filter(None, [early, too_old])),
+            SearchWarningCode.GAP: said(
+                gtids.intersect(state.purged).subtract(older), _IN_GAP_MESSAGE
+            ),
+            SearchWarningCode.NOT_IN_LOG: said(gtids.subtract(state.executed), "is not in the log"),
         }
 
     return await log.in_thread(compare)
 
 
-async def _log_start_time(log: Readable) -> int:
+async def _log_start_time(log: ReadableBinlog) -> int:
     """Return the time at which log and archive begin, in microseconds.
 
     A partly purged file still has the time of its purged beginning, so its first transaction is
@@ -316,15 +352,15 @@ async def _log_start_time(log: Readable) -> int:
     """
     file = log.state.files[0]
     if not file.cut_position:
-        return file.first_time * MICROSECONDS
-    search = Search(log, Criteria(), limit=1)
+        return file.first_time * MICROSECONDS_PER_SECOND
+    search = Search(log, SearchCriteria(), limit=1)
     while (part := await search.step()) is not None:
         if part:
             return part[0].time
-    return file.last_time * MICROSECONDS
+    return file.last_time * MICROSECONDS_PER_SECOND
 
 
-def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str:
+def _warn_gaps_in_time_range(state: ServedState, question: SearchRequest, older: GtidSet) -> str:
     """Warn of accepted gaps that may overlap the requested time, judging by the files around
     them.
     """
@@ -334,11 +370,13 @@ def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str
         question.moment or question.criteria.until,
     )
     for file, following in pairwise(state.files if gaps else ()):
-        is_later = until is not None and until < file.first_time * MICROSECONDS
-        is_earlier = since is not None and since > (following.last_time + 1) * MICROSECONDS
+        is_later = until is not None and until < file.first_time * MICROSECONDS_PER_SECOND
+        is_earlier = (
+            since is not None and since > (following.last_time + 1) * MICROSECONDS_PER_SECOND
+        )
         if following.missing_before and (is_later or is_earlier):
             gaps = gaps.subtract(missing_before(following))
-    return f"{_format_gtids(gaps)} {_IN_GAP}" if gaps else ""
+    return f"{_format_gtids(gaps)} {_IN_GAP_MESSAGE}" if gaps else ""
 
 
 def _format_gtids(gtids: GtidSet) -> str:
@@ -346,10 +384,10 @@ def _format_gtids(gtids: GtidSet) -> str:
     if gtids.count() == 1:
         uuid, tag, number, _ = next(iter(gtids.runs()))
         return format_gtid(uuid, tag, number)
-    return plain(str(gtids), _NAMED_MAX)
+    return escape_and_truncate(str(gtids), _WARNING_LIST_CHARS_MAX)
 
 
-def found_as_json(found: Found) -> dict[str, Any]:
+def found_as_json(found: FoundTransaction) -> dict[str, Any]:
     """Convert a found transaction for the API and `--json`. Unknown values become null."""
     return {
         "time": time_text(found.time),
@@ -373,12 +411,16 @@ def time_text(microseconds: int) -> str | None:
     """Format a time as RFC 3339 in UTC, with a fraction only if it has one. Return None for 0."""
     if not microseconds:
         return None
-    seconds, part = divmod(microseconds, MICROSECONDS)
-    return f"{_second_text(seconds)}.{part:06}Z" if part else f"{_second_text(seconds)}Z"
+    seconds, part = divmod(microseconds, MICROSECONDS_PER_SECOND)
+    return (
+        f"{_format_whole_second(seconds)}.{part:06}Z"
+        if part
+        else f"{_format_whole_second(seconds)}Z"
+    )
 
 
 @lru_cache(maxsize=16)
-def _second_text(seconds: int) -> str:
+def _format_whole_second(seconds: int) -> str:
     """Format a whole second. The cache helps because a job commits thousands of times per
     second.
     """

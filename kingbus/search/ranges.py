@@ -6,16 +6,16 @@ from functools import partial
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import event_bytes
-from kingbus.relay.served_rows import Readable, clipped
+from kingbus.relay.served_rows import ReadableBinlog, clip_row_to_visible_end
 from kingbus.relay.walk import FileWalk
 
 
-class RangeError(KingbusError):
+class RangeNotStoredError(KingbusError):
     """The requested part of a file is not stored in the log or the archive."""
 
 
-async def read_ranges(
-    log: Readable,
+async def read_file_ranges(
+    log: ReadableBinlog,
     file: FileRow,
     ranges: Sequence[tuple[int, int]],
     take: Callable[[bytes], Awaitable[None]],
@@ -41,14 +41,16 @@ async def read_ranges(
                     parts.clear()
                 row = await walk.next_row()
                 if row is None or data_at > at:
-                    raise RangeError(
+                    raise RangeNotStoredError(
                         f"position {at} of {file.served_name} is not in the log or the archive"
                     )
                 if at == start and row.row.end_position < start:
                     continue
                 batch = await walk.batch(row)
-                data_at = batch.first_byte if batch.begins_event.any() else data_at + len(data)
-                packets = clipped(row, log.state.visible).row.packets
+                data_at = (
+                    batch.first_byte_position if batch.begins_event.any() else data_at + len(data)
+                )
+                packets = clip_row_to_visible_end(row, log.state.visible).row.packets
                 data = await log.in_thread(partial(event_bytes, batch, packets))
         if parts:
             await take(b"".join(parts))

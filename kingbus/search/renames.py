@@ -17,40 +17,43 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.relay.contents import Contents, may_have_statement, statements_with
-from kingbus.relay.served_rows import Readable
-from kingbus.relay.walk import FilteredWalk, NeedsPredicate, Step
-from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Prefilter, may_match, names_in_text
+from kingbus.relay.contents import Contents, find_statements_with_words, may_have_statement
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.relay.walk import FilteredWalk, RowFilterPredicate, Step
+from kingbus.search.criteria import SearchCriteria
+from kingbus.search.prefilter import Prefilter, may_match, table_names_in_sql
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import DDL, Statement, Table, statement_of
 
-STATEMENTS_MAX: Final = 50_000
+DDL_STATEMENTS_KEPT_MAX: Final = 50_000
 """Each pass keeps at most this many statements, the newest ones."""
 
-RENAMING: Final = (b"rename",)
-NAMING: Final = (*RENAMING, b"create", b"drop")
+RENAME_KEYWORDS: Final = (b"rename",)
+TABLE_NAMING_KEYWORDS: Final = (*RENAME_KEYWORDS, b"create", b"drop")
 """Every statement that gives a table a name or takes a name away contains one of these words."""
 
 _LogPosition = tuple[int, int]
 """A place in the log: the ordinal number of a binlog file, and a position in that file."""
 
 
-class Renames:
+class RenameTracker:
     """Follows the renames of one search's tables. `walk` reads from the search's start to the
     end.
     """
 
     def __init__(
-        self, log: Readable, criteria: Criteria, walk: Callable[[NeedsPredicate], FilteredWalk]
+        self,
+        log: ReadableBinlog,
+        criteria: SearchCriteria,
+        walk: Callable[[RowFilterPredicate], FilteredWalk],
     ) -> None:
         self._log = log
         self._criteria = criteria
         self._walk = walk
-        self._words: tuple[bytes, ...] = RENAMING
-        self._wanted = Criteria(tables=criteria.tables)
-        self._steps = walk(self._needs)
-        self._read: deque[tuple[_LogPosition, Statement]] = deque(maxlen=STATEMENTS_MAX)
+        self._words: tuple[bytes, ...] = RENAME_KEYWORDS
+        self._wanted = SearchCriteria(tables=criteria.tables)
+        self._steps = walk(self._needs_log_part)
+        self._read: deque[tuple[_LogPosition, Statement]] = deque(maxlen=DDL_STATEMENTS_KEPT_MAX)
         self._places: list[_LogPosition] = []
         self._by_point = [criteria]
         self._has_match = False
@@ -68,7 +71,7 @@ class Renames:
         """
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
-    def criteria_at(self, ordinal: int, position: int) -> Criteria:
+    def criteria_at(self, ordinal: int, position: int) -> SearchCriteria:
         """Return the criteria with the table names that applied at this file and position."""
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
@@ -84,41 +87,45 @@ class Renames:
             if self._has_match or step.parts:
                 self._files.add(step.file.ordinal)
             if step.parts:
-                await self._log.in_thread(partial(self._read.extend, self._statements(step)))
-            is_first = self._words is RENAMING and self._wanted.tables
+                await self._log.in_thread(
+                    partial(self._read.extend, self._iter_naming_statements(step))
+                )
+            is_first = self._words is RENAME_KEYWORDS and self._wanted.tables
             if not (is_first and self._read):
                 return True
         if not self._read:
             return False
-        if self._words is NAMING:
-            await self._log.in_thread(self._follow)
+        if self._words is TABLE_NAMING_KEYWORDS:
+            await self._log.in_thread(self._build_name_history)
             return False
         if self._wanted.tables:
-            self._wanted = Criteria()
-        elif names := await self._log.in_thread(self._linked_names):
-            self._words, self._wanted = NAMING, Criteria(tables=names)
+            self._wanted = SearchCriteria()
+        elif names := await self._log.in_thread(self._names_linked_by_renames):
+            self._words, self._wanted = TABLE_NAMING_KEYWORDS, SearchCriteria(tables=names)
         else:
             return False
-        self._steps = self._walk(self._needs)
+        self._steps = self._walk(self._needs_log_part)
         self._read.clear()
         return True
 
-    def _needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+    def _needs_log_part(self, gtids: GtidSet, contents: Contents | None) -> bool:
         self._has_match = self._has_match or may_match(self._criteria, contents)
         if not may_have_statement(gtids, contents, self._words):
             return False
-        names = names_in_text(self._wanted.tables) or [b""]
-        if self._words is NAMING:
+        names = table_names_in_sql(self._wanted.tables) or [b""]
+        if self._words is TABLE_NAMING_KEYWORDS:
             names += [b"database", b"schema"]
         return may_have_statement(gtids, contents, names)
 
-    def _statements(self, step: Step) -> Iterator[tuple[_LogPosition, Statement]]:
+    def _iter_naming_statements(self, step: Step) -> Iterator[tuple[_LogPosition, Statement]]:
         crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
-        verbs = {"CREATE", "DROP"} if self._words is NAMING else set()
+        verbs = {"CREATE", "DROP"} if self._words is TABLE_NAMING_KEYWORDS else set()
         relevant = Prefilter(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
         for row, batch in step.parts:
             packets = relevant.statements(batch, row.row.packets)
-            for packet, event in statements_with(self._words, batch, packets, crc_bytes=crc_bytes):
+            for packet, event in find_statements_with_words(
+                self._words, batch, packets, crc_bytes=crc_bytes
+            ):
                 with suppress(MalformedEventError):
                     found = statement_of(event)
                     if (found.renames or found.verb in verbs) and any(
@@ -128,7 +135,7 @@ class Renames:
                         place = step.file.ordinal, batch.position_of(packet)
                         yield place, replace(found, text=text)
 
-    def _linked_names(self) -> tuple[Table, ...]:
+    def _names_linked_by_renames(self) -> tuple[Table, ...]:
         """Return all names that a chain of renames connects with the tables, at any time."""
         links: dict[Table, set[Table]] = defaultdict(set)
         for _, statement in self._read:
@@ -144,7 +151,7 @@ class Renames:
             names += others
         return tuple(found)
 
-    def _follow(self) -> None:
+    def _build_name_history(self) -> None:
         history, criteria = TableHistory(ignores_case=True), self._criteria
         for place, statement in self._read:
             history.add(statement)

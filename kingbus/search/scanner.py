@@ -17,23 +17,32 @@ from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER, PACKET_PAYLOAD_MAX, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, ServedBatch
 from kingbus.relay.served_rows import Row
-from kingbus.search.commit_times import SLACK, Flags, commit_times, times_of
-from kingbus.search.connections import UNNAMED, UNREAD, connections_of
-from kingbus.search.criteria import Criteria, Found
-from kingbus.search.descriptions import Description, TableMapCache
-from kingbus.search.file_scan import behind_transaction, position_at
+from kingbus.search.commit_times import (
+    CLOCK_TOLERANCE_MICROSECONDS,
+    BoolArray,
+    commit_times,
+    read_transaction_times,
+)
+from kingbus.search.connections import (
+    CONNECTION_ID_NOT_LOGGED,
+    CONNECTION_ID_NOT_READ,
+    read_connection_ids,
+)
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
+from kingbus.search.descriptions import TableMapCache, TransactionSummary
+from kingbus.search.file_scan import position_of_packet, trim_to_transaction_end
 from kingbus.search.prefilter import Prefilter
 
 KEPT_BYTES_MAX: Final = 64 << 20
 """The most bytes of a transaction that are kept until it is known to match. If it matches only
 after that, its number of rows is unknown.
 """
-YIELD_EVERY: Final = 32
+TRANSACTIONS_PER_YIELD: Final = 32
 """How many transactions are read before other threads may run: a few milliseconds of work."""
 
-_Part = tuple[ServedBatch, int, int]
+_PacketRange = tuple[ServedBatch, int, int]
 """A range of packets: the batch, the first packet, and the packet after the last."""
 
 
@@ -44,9 +53,9 @@ class _OpenTransaction:
     gtid: str
     time: int
     position: int
-    description: Description
+    description: TransactionSummary
     matters: bool = False
-    kept: list[_Part] = field(default_factory=list)
+    kept: list[_PacketRange] = field(default_factory=list)
     kept_bytes: int = 0
 
 
@@ -58,9 +67,9 @@ class FileScanner:
     def __init__(
         self,
         file: FileRow,
-        criteria: Criteria,
+        criteria: SearchCriteria,
         tables: TableMapCache,
-        criteria_at: Callable[[int, int], Criteria] | None = None,
+        criteria_at: Callable[[int, int], SearchCriteria] | None = None,
     ) -> None:
         """Create a scanner. `criteria_at` returns narrower criteria for a file ordinal and
         position.
@@ -80,7 +89,7 @@ class FileScanner:
         self.unnamed = 0
         """The number of transactions that might match if the log named their connection."""
 
-    def take(self, row: Row, batch: ServedBatch, limit: int) -> list[Found]:
+    def take(self, row: Row, batch: ServedBatch, limit: int) -> list[FoundTransaction]:
         """Scan the file's next batch, and return up to `limit` matching transactions that end in
         it.
         """
@@ -88,7 +97,7 @@ class FileScanner:
         starts = batch.transaction_packets
         starts = starts[starts < count]
         relevant = self._relevant.packets(batch, count)
-        found: list[Found] = []
+        found: list[FoundTransaction] = []
         if self._open is not None:
             stop = int(starts[0]) if len(starts) else count
             self._open.matters |= relevant is None or bool((relevant < stop).any())
@@ -98,70 +107,77 @@ class FileScanner:
             found += self._finish_transaction(self._open, batch, stop)
             self._open = None
         matters = np.ones(len(starts), dtype=np.bool_)
-        closed = len(starts) - self._is_last_open(batch, count)
+        closed = len(starts) - self._last_transaction_continues(batch, count)
         if relevant is not None:
             matters = np.zeros(len(starts) + 1, dtype=np.bool_)
             matters[np.searchsorted(starts, relevant, side="right")] = True
             matters = matters[1:]
         if self._criteria.min_rows and closed > 0:
-            matters[:closed] &= self._relevant.may_be_large(batch, starts, count)[:closed]
+            matters[:closed] &= self._relevant.may_have_enough_rows(batch, starts, count)[:closed]
         if not (matters.any() or self._has_window) and closed == len(starts):
             return found
-        allowed = self._allowed(batch, starts, count)
+        allowed = self._match_position_time_gtid(batch, starts, count)
         if self._criteria.connection and closed > 0:
-            self._by_connection(batch, starts, count, allowed[:closed], matters[:closed])
+            self._filter_by_connection(batch, starts, count, allowed[:closed], matters[:closed])
         stops = [*starts[1:].tolist(), count]
         selected = np.flatnonzero((matters & allowed)[:closed]).tolist()
         times = commit_times(batch, count, file=self._file) if selected else starts
-        gtids = _gtids_of(batch, selected)
+        gtids = _format_gtids_at(batch, selected)
         for turn, (number, gtid) in enumerate(zip(selected, gtids, strict=True)):
             if len(found) >= limit:
                 return found
-            if turn % YIELD_EVERY == 0:
+            if turn % TRANSACTIONS_PER_YIELD == 0:
                 # Release the interpreter lock, for which the event loop would otherwise wait 5 ms.
                 time.sleep(0)
             start = int(starts[number])
-            begun = self._begin(batch, start, gtid, int(times[number]))
+            begun = self._begin_transaction(batch, start, gtid, int(times[number]))
             begun.matters = True
-            self._describe(begun.description, (batch, start, stops[number]))
+            self._read_part_events(begun.description, (batch, start, stops[number]))
             found += self._finish_transaction(begun, batch, stops[number])
         if closed < len(starts) and allowed[-1]:
             last = int(starts[-1])
             (committed,) = commit_times(batch, count, first=last, file=self._file).tolist()
-            (gtid,) = _gtids_of(batch, [len(starts) - 1])
-            self._open = self._begin(batch, last, gtid, committed)
+            (gtid,) = _format_gtids_at(batch, [len(starts) - 1])
+            self._open = self._begin_transaction(batch, last, gtid, committed)
             self._open.matters = bool(matters[-1])
             self._add_part(self._open, (batch, last, count))
         return found
 
-    def _by_connection(
-        self, batch: ServedBatch, starts: Numbers, count: int, allowed: Flags, matters: Flags
+    def _filter_by_connection(
+        self,
+        batch: ServedBatch,
+        starts: Numbers,
+        count: int,
+        allowed: BoolArray,
+        matters: BoolArray,
     ) -> None:
         """Clear `allowed` for the transactions of other connections, among those that end in the
         batch.
         """
-        ids = connections_of(batch, starts, count, crc_bytes=self._crc_bytes)[: len(allowed)]
-        self.unnamed += int(np.count_nonzero(allowed & matters & (ids == UNNAMED)))
-        allowed &= (ids == self._criteria.connection) | (ids == UNREAD)
+        ids = read_connection_ids(batch, starts, count, crc_bytes=self._crc_bytes)[: len(allowed)]
+        self.unnamed += int(np.count_nonzero(allowed & matters & (ids == CONNECTION_ID_NOT_LOGGED)))
+        allowed &= (ids == self._criteria.connection) | (ids == CONNECTION_ID_NOT_READ)
 
     @staticmethod
-    def _is_last_open(batch: ServedBatch, count: int) -> bool:
+    def _last_transaction_continues(batch: ServedBatch, count: int) -> bool:
         """Return whether the last transaction that starts in the batch continues in the next
         one.
         """
         meta = batch.meta
         return count == batch.count and meta.visible_transactions < len(batch.transaction_packets)
 
-    def _allowed(self, batch: ServedBatch, starts: Numbers, count: int) -> npt.NDArray[np.bool_]:
+    def _match_position_time_gtid(
+        self, batch: ServedBatch, starts: Numbers, count: int
+    ) -> npt.NDArray[np.bool_]:
         """Return for each transaction whether it matches by position, time and GTID."""
         allowed = np.ones(len(starts), dtype=np.bool_)
-        times = times_of(batch, count, file=self._file) if self._has_window else None
+        times = read_transaction_times(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
             allowed &= times.time <= self._criteria.until
             # Stop by the time of arrival, because timestamps may go down again. Nothing that
             # arrives after the relay was caught up can be older than that moment.
             arrived = batch.meta.caught_up_time * 1000
-            self.is_past = arrived > self._criteria.until + 2 * SLACK
+            self.is_past = arrived > self._criteria.until + 2 * CLOCK_TOLERANCE_MICROSECONDS
         if times is not None and self._criteria.since is not None:
             allowed &= times.latest >= self._criteria.since
         if self._criteria.position is not None:
@@ -171,7 +187,9 @@ class FileScanner:
             at = 0
             for run in batch.meta.gtid_runs:
                 end = at + run.last - run.first + 1
-                if not _overlaps(self._criteria.gtids, run.uuid, run.tag, run.first, run.last):
+                if not _overlaps_gtid_range(
+                    self._criteria.gtids, run.uuid, run.tag, run.first, run.last
+                ):
                     allowed[at:end] = False
                 else:
                     for number in np.flatnonzero(allowed[at:end]).tolist():
@@ -182,17 +200,21 @@ class FileScanner:
                 at = end
         return allowed
 
-    def _begin(self, batch: ServedBatch, start: int, gtid: str, committed: int) -> _OpenTransaction:
+    def _begin_transaction(
+        self, batch: ServedBatch, start: int, gtid: str, committed: int
+    ) -> _OpenTransaction:
         """Start describing the transaction that begins with the packet `start`."""
         position = batch.position_of(start)
         return _OpenTransaction(
             gtid=gtid,
             time=committed,
             position=position,
-            description=Description(self._tables, self._criteria_at(self._file.ordinal, position)),
+            description=TransactionSummary(
+                self._tables, self._criteria_at(self._file.ordinal, position)
+            ),
         )
 
-    def _add_part(self, begun: _OpenTransaction, part: _Part) -> None:
+    def _add_part(self, begun: _OpenTransaction, part: _PacketRange) -> None:
         """Add the next part of a transaction."""
         begun.kept.append(part)
         begun.kept_bytes += len(part[0].packets)
@@ -201,28 +223,31 @@ class FileScanner:
                 return
             begun.description.is_counted = False
         for each in begun.kept:
-            self._describe(begun.description, each)
+            self._read_part_events(begun.description, each)
         begun.kept.clear()
 
-    def _describe(self, description: Description, part: _Part) -> None:
-        for data, begins, is_whole in events_in(*part, crc_bytes=self._crc_bytes):
+    def _read_part_events(self, description: TransactionSummary, part: _PacketRange) -> None:
+        for data, begins, is_whole in iter_event_data(*part, crc_bytes=self._crc_bytes):
             if begins:
                 description.take(data, is_whole=is_whole)
             else:
-                description.take_more(data)
+                description.read_event_part(data)
 
     def _finish_transaction(
         self, begun: _OpenTransaction, batch: ServedBatch, stop: int
-    ) -> Sequence[Found]:
+    ) -> Sequence[FoundTransaction]:
         """Finish a transaction that ends before the packet `stop`, and return it if it matches."""
         description = begun.description
         if not (begun.matters and description.matches):
-            if begun.matters and description.connection == UNNAMED:
+            if begun.matters and description.connection == CONNECTION_ID_NOT_LOGGED:
                 self.unnamed += description.matches_any_connection
             return ()
-        rows, end = description.rows(), position_at(batch, behind_transaction(batch, stop))
+        rows, end = (
+            description.rows(),
+            position_of_packet(batch, trim_to_transaction_end(batch, stop)),
+        )
         return (
-            Found(
+            FoundTransaction(
                 time=begun.time,
                 gtid=begun.gtid,
                 file=self._file.served_name,
@@ -241,7 +266,7 @@ class FileScanner:
         )
 
 
-def events_in(
+def iter_event_data(
     batch: ServedBatch, first: int, stop: int, *, crc_bytes: int
 ) -> Iterator[tuple[bytes, bool, bool]]:
     """Yield the data of packets `first` to `stop` - 1, each with two flags.
@@ -251,12 +276,12 @@ def events_in(
     """
     offsets = batch.offsets[first : stop + 1].tolist()
     for number, begins in enumerate(batch.begins_event[first:stop].tolist()):
-        start, end = offsets[number] + PACKET_HEADER, offsets[number + 1]
+        start, end = offsets[number] + PACKET_HEADER_BYTES, offsets[number + 1]
         is_whole = begins and end - start < PACKET_PAYLOAD_MAX
         yield bytes(batch.packets[start + begins : end - crc_bytes * is_whole]), begins, is_whole
 
 
-def _gtids_of(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
+def _format_gtids_at(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
     """Yield the GTIDs of the batch's transactions with these rising indexes; "" if anonymous."""
     at = before = 0
     for run in batch.meta.gtid_runs:
@@ -268,5 +293,5 @@ def _gtids_of(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
     yield from [""] * (len(numbers) - at)
 
 
-def _overlaps(gtids: GtidSet, uuid: bytes, tag: str, first: int, last: int) -> bool:
+def _overlaps_gtid_range(gtids: GtidSet, uuid: bytes, tag: str, first: int, last: int) -> bool:
     return bool(uuid) and gtids.overlaps_run(uuid, tag, first, last)

@@ -13,18 +13,18 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.served_rows import ReadableBinlog, Row
 from kingbus.relay.walk import FileWalk, FilteredWalk, Progress
-from kingbus.search.commit_times import MICROSECONDS, file_is_later
-from kingbus.search.criteria import Criteria, Found
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, file_started_after
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.descriptions import TableMapCache
-from kingbus.search.ends import before_all
+from kingbus.search.ends import time_before_log_error
 from kingbus.search.file_scan import FileScan
-from kingbus.search.moments import Moments
+from kingbus.search.moments import CommitTimeSearch
 from kingbus.search.prefilter import may_match
-from kingbus.search.renames import Renames
+from kingbus.search.renames import RenameTracker
 from kingbus.search.scanner import FileScanner
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.statements.statement import ALL_TABLES
 
 
@@ -34,7 +34,12 @@ class Search:
     """
 
     def __init__(
-        self, log: Readable, criteria: Criteria, *, limit: int, follows_renames: bool = False
+        self,
+        log: ReadableBinlog,
+        criteria: SearchCriteria,
+        *,
+        limit: int,
+        follows_renames: bool = False,
     ) -> None:
         self.left = limit
         self.unnamed = 0
@@ -44,7 +49,7 @@ class Search:
         self._end = log.state.visible.file, log.state.visible.position
         self._tables = TableMapCache()
         self._follows = follows_renames and any(it.name != ALL_TABLES for it in criteria.tables)
-        self._renames: Renames | None = None
+        self._renames: RenameTracker | None = None
         self._range: tuple[Sequence[FileRow], int] | None = None
         self._steps: FilteredWalk | None = None
         self._scanner: tuple[FileRow, FileScanner] | None = None
@@ -58,18 +63,18 @@ class Search:
         """Why renames could not be followed to the end of the log; "" if they were."""
         return self._renames.unread if self._renames else ""
 
-    async def step(self) -> Sequence[Found] | None:
+    async def step(self) -> Sequence[FoundTransaction] | None:
         """Search the next part of the log, and return its results; None at the end or at the limit.
 
         Raises PurgedWhileReadingError and InstallingError.
         """
-        found: Sequence[Found] | None = None
+        found: Sequence[FoundTransaction] | None = None
         with self._log.reading():
-            self._steps = self._steps or await self._begin()
-            found = await self._step(self._steps) if self._steps else ()
+            self._steps = self._steps or await self._prepare_walk()
+            found = await self._search_next_part(self._steps) if self._steps else ()
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
-    async def _begin(self) -> FilteredWalk | None:
+    async def _prepare_walk(self) -> FilteredWalk | None:
         """Set up the walk through the log. Return None while renames are still being followed."""
         files, first = self._range = self._range or await self._choose_files()
         if self._follows and files:
@@ -79,35 +84,35 @@ class Search:
                 walk = partial(
                     FilteredWalk, self._log, [files[0], *rest], end=self._end, first=first
                 )
-                self._renames = Renames(self._log, self._criteria, walk)
+                self._renames = RenameTracker(self._log, self._criteria, walk)
             if await self._renames.step():
                 return None
             self._criteria = self._renames.criteria
             files = [each for each in files if self._renames.may_match(each.ordinal)]
             first = first if self._renames.may_match(start) else 0
-        return FilteredWalk(self._log, files, self._needs, end=self._end, first=first)
+        return FilteredWalk(self._log, files, self._needs_log_part, end=self._end, first=first)
 
     async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
         """Return the binlog files that the requested GTIDs and times allow, and the index of the
         Raft log entry at which to begin.
         """
-        moments, criteria = Moments(self._log), self._criteria
+        moments, criteria = CommitTimeSearch(self._log), self._criteria
         files, first = moments.files, 0
         if criteria.gtids is not None:
-            files = await self._with_gtids(files, criteria.gtids)
+            files = await self._files_with_gtids(files, criteria.gtids)
         if criteria.until is not None:
-            files = [each for each in files if not file_is_later(each, criteria.until)]
+            files = [each for each in files if not file_started_after(each, criteria.until)]
         if criteria.since is not None:
-            numbers = await moments.files_reaching_past(criteria.since - 1)
+            numbers = await moments.files_with_commits_after(criteria.since - 1)
             left = {moments.files[each].ordinal for each in numbers}
             files = [each for each in files if each.ordinal in left]
             if files:
                 first = await moments.near(files[0], criteria.since - 1)
         # Copy the last file's record. The beginning of that file may be purged while renames are
         # followed, and the reader must notice that.
-        return [*files[:-1], *map(copy_of, files[-1:])], first
+        return [*files[:-1], *map(copy_protobuf_message, files[-1:])], first
 
-    async def _with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
+    async def _files_with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
         """Return the files that have transactions of this set, found by bisection.
 
         Executed sets only grow from file to file, so all files between two equal sets are skipped
@@ -137,11 +142,11 @@ class Search:
             ranges += [(middle, last), (first, middle)]
         return found
 
-    def _needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+    def _needs_log_part(self, gtids: GtidSet, contents: Contents | None) -> bool:
         wanted = self._criteria.gtids
         return (wanted is None or gtids.overlaps(wanted)) and may_match(self._criteria, contents)
 
-    async def _step(self, steps: FilteredWalk) -> Sequence[Found] | None:
+    async def _search_next_part(self, steps: FilteredWalk) -> Sequence[FoundTransaction] | None:
         step = await steps.next() if self.left > 0 else None
         if step is None or not step.parts:
             return None if step is None else ()
@@ -149,18 +154,18 @@ class Search:
             at = self._renames.criteria_at if self._renames else None
             self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables, at)
         scanner = self._scanner[1]
-        found = await self._log.in_thread(partial(_scan, scanner, step.parts, self.left))
+        found = await self._log.in_thread(partial(_scan_batches, scanner, step.parts, self.left))
         self.left -= len(found)
         self.unnamed, scanner.unnamed = self.unnamed + scanner.unnamed, 0
         if scanner.is_past:
-            steps.leave_file()
+            steps.skip_to_next_file()
         return found
 
 
-def _scan(
+def _scan_batches(
     scanner: FileScanner, parts: Sequence[tuple[Row, ServedBatch]], limit: int
-) -> list[Found]:
-    found: list[Found] = []
+) -> list[FoundTransaction]:
+    found: list[FoundTransaction] = []
     for row, batch in parts:
         found += scanner.take(row, batch, limit - len(found))
         if len(found) >= limit:
@@ -168,22 +173,26 @@ def _scan(
     return found
 
 
-async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found | None]:
+async def find_transactions_around(
+    log: ReadableBinlog, moment: int
+) -> tuple[FoundTransaction | None, FoundTransaction | None]:
     """Find the last transaction committed up to a moment, and the first one after it.
 
     The moment is in microseconds. Raises EndError if nothing was committed by then, and also
     PurgedWhileReadingError and InstallingError.
     """
-    before: Found | None = None
-    after: Found | None = None
+    before: FoundTransaction | None = None
+    after: FoundTransaction | None = None
     with log.reading():
-        moments = Moments(log)
-        later = await moments.first_later(moment)
+        moments = CommitTimeSearch(log)
+        later = await moments.find_first_committed_after(moment)
         number, start = len(moments.files), None
         if later is not None:
             number, scan = later.file, later.scan
             start = await scan.start_before(later.row, later.place)
-            after = await _found_at(log, moments.files[number], later.row, later.position)
+            after = await _describe_transaction_at(
+                log, moments.files[number], later.row, later.position
+            )
         file = moments.files[min(number, len(moments.files) - 1)] if moments.files else None
         while start is None and number:
             number -= 1
@@ -191,17 +200,19 @@ async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found |
             scan = FileScan(log, file)
             while await scan.next_row() is not None:
                 pass
-            start = await scan.last_start()
+            start = await scan.last_transaction_start()
         if start is None or file is None:
-            raise before_all(moment / MICROSECONDS, moments.files)
-        before = await _found_at(log, file, *start)
+            raise time_before_log_error(moment / MICROSECONDS_PER_SECOND, moments.files)
+        before = await _describe_transaction_at(log, file, *start)
     return before, after
 
 
-async def _found_at(log: Readable, file: FileRow, row: Row, position: int) -> Found | None:
+async def _describe_transaction_at(
+    log: ReadableBinlog, file: FileRow, row: Row, position: int
+) -> FoundTransaction | None:
     """Describe the transaction that begins at this position of this index row."""
     walk = FileWalk(log, file, first=row.first)
-    scanner = FileScanner(walk.file, Criteria(position=position), TableMapCache())
+    scanner = FileScanner(walk.file, SearchCriteria(position=position), TableMapCache())
     while (each := await walk.next_row()) is not None:
         batch = await walk.batch(each)
         found = await log.in_thread(partial(scanner.take, each, batch, 1))

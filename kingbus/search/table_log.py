@@ -16,14 +16,14 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch, event_bytes
-from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.served_rows import ReadableBinlog, Row
 from kingbus.relay.walk import FilteredWalk, Progress
-from kingbus.search.criteria import Criteria
+from kingbus.search.criteria import SearchCriteria
 from kingbus.search.prefilter import Prefilter, may_match
 from kingbus.statements.statement import Table
 
 
-class Part(NamedTuple):
+class BinlogChunk(NamedTuple):
     """Bytes of one file, which may end within an event."""
 
     data: bytes
@@ -31,18 +31,18 @@ class Part(NamedTuple):
     progress: Progress
 
 
-async def read_table_log(
-    log: Readable,
+async def read_table_transactions(
+    log: ReadableBinlog,
     first: FileRow,
     position: int,
     tables: Sequence[Table],
-    take: Callable[[Part], Awaitable[None]],
+    take: Callable[[BinlogChunk], Awaitable[None]],
 ) -> None:
     """Pass the transactions that may change `tables` to `take`, from `position` to the log's end.
 
     Without `tables`, all transactions are passed. Errors of reading the log are passed on.
     """
-    wanted = [Criteria(tables=(each,)) for each in tables]
+    wanted = [SearchCriteria(tables=(each,)) for each in tables]
 
     def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
         if not wanted or contents is None or contents.may_contain_word(b""):
@@ -62,22 +62,22 @@ async def read_table_log(
                 }
             pick = partial(pickers[ordinal].pick, step.parts)
             data = await log.in_thread(pick) if step.parts else b""
-            await take(Part(data, has_checksums, steps.progress))
+            await take(BinlogChunk(data, has_checksums, steps.progress))
 
 
 class _TransactionPicker:
     """Selects the wanted transactions from one file's batches, in order. It may run in a thread."""
 
-    def __init__(self, wanted: Sequence[Criteria], position: int, *, crc_bytes: int) -> None:
+    def __init__(self, wanted: Sequence[SearchCriteria], position: int, *, crc_bytes: int) -> None:
         self._filters = [Prefilter(each, crc_bytes=crc_bytes) for each in wanted]
-        self._of_any_table = Prefilter(Criteria(), crc_bytes=crc_bytes)
+        self._of_any_table = Prefilter(SearchCriteria(), crc_bytes=crc_bytes)
         self._position = position
         self._keeps_last = False
 
     def pick(self, parts: Sequence[tuple[Row, ServedBatch]]) -> bytes:
-        return b"".join(self._of_batch(batch, row.row.packets) for row, batch in parts)
+        return b"".join(self._select_from_batch(batch, row.row.packets) for row, batch in parts)
 
-    def _of_batch(self, batch: ServedBatch, count: int) -> bytes:
+    def _select_from_batch(self, batch: ServedBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
         # Number each packet by its transaction, counting from 1. The number 0 stands for a
         # transaction that began in an earlier batch.

@@ -11,33 +11,35 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from kingbus.errors import KingbusError
 
-_MONTHS: Final = (
+_MONTH_NAMES: Final = (
     *("january", "february", "march", "april", "may", "june", "july", "august"),
     *("september", "october", "november", "december"),
 )
-_WEEKDAYS: Final = (
+_WEEKDAY_NAMES: Final = (
     "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday",
 )  # fmt: skip
-_CLOCK: Final = re.compile(
+_TIME_OF_DAY_PATTERN: Final = re.compile(
     r"(?<![\d:])(\d{1,2}):(\d\d)(?::(\d\d)(?:[.,](\d{1,9}))?)?(?![\d:])(?:\s*([ap])\.?m\b\.?)?"
     r"\s*((?:UTC|GMT)?[+-]\d\d?(?::?\d\d)?(?!\d))?",
     re.IGNORECASE,
 )
-_OFFSET: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?):?(\d\d)?", re.IGNORECASE)
-_UNIX: Final = re.compile(r"@?(\d{10})(?:\.(\d{1,9}))?")
-_COMPACT: Final = re.compile(r"(\d{4})(\d\d)(\d\d)[T ]?(\d\d)(\d\d)(\d\d)(?=\D|$)")
-_AGO: Final = re.compile(
+_UTC_OFFSET_PATTERN: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?):?(\d\d)?", re.IGNORECASE)
+_UNIX_TIME_PATTERN: Final = re.compile(r"@?(\d{10})(?:\.(\d{1,9}))?")
+_COMPACT_DATETIME_PATTERN: Final = re.compile(r"(\d{4})(\d\d)(\d\d)[T ]?(\d\d)(\d\d)(\d\d)(?=\D|$)")
+_TIME_AGO_PATTERN: Final = re.compile(
     r"(\d{1,9})\s*(s|m|h|d|w)(?:|ecs?|econds?|ins?|inutes?|ours?|ays?|eeks?) ago"
 )
-_BEFORE_NOW: Final = re.compile(r"-(\d{1,9})(s|m|h|d|w)")
+_NEGATIVE_DURATION_PATTERN: Final = re.compile(r"-(\d{1,9})(s|m|h|d|w)")
 _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
-_YEAR_FIRST: Final = re.compile(r"(\d{4})([-/.])(\d\d?)\2(\d\d?)")
-_YEAR_LAST: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)\2(\d{4})")
+_YEAR_FIRST_DATE_PATTERN: Final = re.compile(r"(\d{4})([-/.])(\d\d?)\2(\d\d?)")
+_YEAR_LAST_DATE_PATTERN: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)\2(\d{4})")
 # This matches a date as mysqlbinlog prints it, such as `#261223`.
-_SHORT: Final = re.compile(r"#?(\d\d)(\d\d)(\d\d)")
-_BETWEEN_WORDS: Final = re.compile(r"[\s,]+|(?<=\d)-(?=[a-z])|(?<=[a-z])-(?=\d{4})", re.IGNORECASE)
-_DAY: Final = re.compile(r"(\d\d?)(?:st|nd|rd|th)?")
-_TEXT_MAX: Final = 100
+_MYSQLBINLOG_DATE_PATTERN: Final = re.compile(r"#?(\d\d)(\d\d)(\d\d)")
+_WORD_SEPARATOR_PATTERN: Final = re.compile(
+    r"[\s,]+|(?<=\d)-(?=[a-z])|(?<=[a-z])-(?=\d{4})", re.IGNORECASE
+)
+_DAY_OF_MONTH_PATTERN: Final = re.compile(r"(\d\d?)(?:st|nd|rd|th)?")
+_TIME_TEXT_CHARS_MAX: Final = 100
 
 
 class TimeError(KingbusError):
@@ -52,7 +54,7 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
     A time without a date is today's, and a date without a time is its midnight. Relative times
     refer to `now`. Raises TimeError.
     """
-    if len(text) > _TEXT_MAX:
+    if len(text) > _TIME_TEXT_CHARS_MAX:
         raise TimeError(f"a text of {len(text)} characters is not a time")
     now = (now or datetime.now(UTC)).astimezone(zone)
     return _TimeParser(" ".join(text.split()), zone, now).moment()
@@ -68,77 +70,83 @@ class _TimeParser:
         self._year = self._month = self._day = 0
         self._zone_words: list[str] = []
 
-    def _refused(self, why: str, hint: str = "") -> TimeError:
+    def _build_time_error(self, why: str, hint: str = "") -> TimeError:
         return TimeError(f"{self._text!r} {why}", hint=hint)
 
     def moment(self) -> datetime:
         lower = self._text.lower()
         if lower == "now":
             return self._now
-        if (ago := _AGO.fullmatch(lower) or _BEFORE_NOW.fullmatch(lower)) is not None:
-            return self._ago(int(ago[1]) * _UNIT_SECONDS[ago[2]])
-        if (unix := _UNIX.fullmatch(self._text)) is not None:
+        if (
+            ago := _TIME_AGO_PATTERN.fullmatch(lower) or _NEGATIVE_DURATION_PATTERN.fullmatch(lower)
+        ) is not None:
+            return self._time_seconds_ago(int(ago[1]) * _UNIT_SECONDS[ago[2]])
+        if (unix := _UNIX_TIME_PATTERN.fullmatch(self._text)) is not None:
             found = datetime.fromtimestamp(int(unix[1]), UTC)
-            return found.replace(microsecond=_microseconds(unix[2])).astimezone(self._zone)
-        text = _COMPACT.sub(r"\1-\2-\3 \4:\5:\6", self._text, count=1)
+            return found.replace(microsecond=_fraction_to_microseconds(unix[2])).astimezone(
+                self._zone
+            )
+        text = _COMPACT_DATETIME_PATTERN.sub(r"\1-\2-\3 \4:\5:\6", self._text, count=1)
         text = re.sub(r"(?<=\d)T(?=\d)", " ", text, count=1, flags=re.IGNORECASE)
-        clock = _CLOCK.search(text)
+        clock = _TIME_OF_DAY_PATTERN.search(text)
         rest = text if clock is None else f"{text[: clock.start()]} {text[clock.end() :]}"
-        for word in filter(None, _BETWEEN_WORDS.split(rest)):
+        for word in filter(None, _WORD_SEPARATOR_PATTERN.split(rest)):
             self._take(word)
         if clock is not None and clock[6]:
             self._zone_words.insert(0, clock[6])
         try:
             found = self._combine_with_zone(
-                self._date(has_clock=clock is not None), _time_of_day(clock)
+                self._build_date(has_clock=clock is not None), _parse_time_of_day(clock)
             )
             found.astimezone(UTC)
         # The conversion fails if the time would lie in the year 0 or 10000 in another time zone.
         except (ValueError, OverflowError):
-            raise self._refused("has a date that does not exist") from None
+            raise self._build_time_error("has a date that does not exist") from None
         return found
 
-    def _ago(self, seconds: int) -> datetime:
+    def _time_seconds_ago(self, seconds: int) -> datetime:
         try:
             return (self._now.astimezone(UTC) - timedelta(seconds=seconds)).astimezone(self._zone)
         except OverflowError:
-            raise self._refused("is too long ago") from None
+            raise self._build_time_error("is too long ago") from None
 
     # -- the date ---------------------------------------------------------------------------
 
     def _take(self, word: str) -> None:
         """Interpret one word outside the time of day as a part of the date or as a time zone."""
         lower = word.lower().removesuffix(".")
-        if len(lower) >= 3 and any(name.startswith(lower) for name in _WEEKDAYS):
+        if len(lower) >= 3 and any(name.startswith(lower) for name in _WEEKDAY_NAMES):
             return
-        months = [name.startswith(lower) for name in _MONTHS]
+        months = [name.startswith(lower) for name in _MONTH_NAMES]
         if len(lower) >= 3 and any(months):
-            self._set(month=months.index(True) + 1)
+            self._set_date_parts(month=months.index(True) + 1)
         elif lower in {"today", "yesterday"}:
             named_day = self._now.date() - timedelta(days=lower == "yesterday")
-            self._set(year=named_day.year, month=named_day.month, day=named_day.day)
-        elif (found := _YEAR_FIRST.fullmatch(word)) is not None:
-            self._set(year=int(found[1]), month=int(found[3]), day=int(found[4]))
-        elif (found := _YEAR_LAST.fullmatch(word)) is not None:
-            day, month = self._day_and_month(int(found[1]), int(found[3]), dots=found[2] == ".")
-            self._set(year=int(found[4]), month=month, day=day)
-        elif (found := _SHORT.fullmatch(word)) is not None:
-            self._set(year=2000 + int(found[1]), month=int(found[2]), day=int(found[3]))
+            self._set_date_parts(year=named_day.year, month=named_day.month, day=named_day.day)
+        elif (found := _YEAR_FIRST_DATE_PATTERN.fullmatch(word)) is not None:
+            self._set_date_parts(year=int(found[1]), month=int(found[3]), day=int(found[4]))
+        elif (found := _YEAR_LAST_DATE_PATTERN.fullmatch(word)) is not None:
+            day, month = self._order_day_and_month(
+                int(found[1]), int(found[3]), dots=found[2] == "."
+            )
+            self._set_date_parts(year=int(found[4]), month=month, day=day)
+        elif (found := _MYSQLBINLOG_DATE_PATTERN.fullmatch(word)) is not None:
+            self._set_date_parts(year=2000 + int(found[1]), month=int(found[2]), day=int(found[3]))
         elif re.fullmatch(r"\d{4}", word):
-            self._set(year=int(word))
-        elif (found := _DAY.fullmatch(lower)) is not None:
-            self._set(day=int(found[1]))
+            self._set_date_parts(year=int(word))
+        elif (found := _DAY_OF_MONTH_PATTERN.fullmatch(lower)) is not None:
+            self._set_date_parts(day=int(found[1]))
         else:
             self._zone_words.append(word)
 
-    def _set(self, *, year: int = 0, month: int = 0, day: int = 0) -> None:
+    def _set_date_parts(self, *, year: int = 0, month: int = 0, day: int = 0) -> None:
         if (year and self._year) or (month and self._month) or (day and self._day):
-            raise self._refused("is not a time")
+            raise self._build_time_error("is not a time")
         self._year, self._month, self._day = (
             year or self._year, month or self._month, day or self._day,
         )  # fmt: skip
 
-    def _day_and_month(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
+    def _order_day_and_month(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
         """Return two numbers as (day, month), or refuse them if the order is ambiguous.
 
         With dots the day is first; otherwise the order depends on the country.
@@ -147,16 +155,20 @@ class _TimeParser:
             return one, two
         if two > 12:
             return two, one
-        names = [f"{day} {_MONTHS[month - 1].title()}" for day, month in ((one, two), (two, one))]
-        raise self._refused(f"may be {names[0]} or {names[1]}", "Write the year first: 2026-12-23.")
+        names = [
+            f"{day} {_MONTH_NAMES[month - 1].title()}" for day, month in ((one, two), (two, one))
+        ]
+        raise self._build_time_error(
+            f"may be {names[0]} or {names[1]}", "Write the year first: 2026-12-23."
+        )
 
-    def _date(self, *, has_clock: bool) -> date:
+    def _build_date(self, *, has_clock: bool) -> date:
         if not (self._year or self._month or self._day):
             if not has_clock:
-                raise self._refused("is not a time")
+                raise self._build_time_error("is not a time")
             return self._now.date()
         if not (self._month and self._day):
-            raise self._refused("has no complete date")
+            raise self._build_time_error("has no complete date")
         try:
             if self._year:
                 return date(self._year, self._month, self._day)
@@ -164,37 +176,37 @@ class _TimeParser:
             day = date(self._now.year, self._month, self._day)
             return day if day <= self._now.date() else day.replace(year=day.year - 1)
         except ValueError:
-            raise self._refused("has a date that does not exist") from None
+            raise self._build_time_error("has a date that does not exist") from None
 
     # -- the time zone ----------------------------------------------------------------------
 
     def _combine_with_zone(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
         if clock is None:
-            raise self._refused("has a time of day that does not exist")
+            raise self._build_time_error("has a time of day that does not exist")
         local = datetime(day.year, day.month, day.day, *clock)  # noqa: DTZ001 - found below
         zone = " ".join(self._zone_words)
         if not zone:
-            return self._unambiguous(local, self._zone)
+            return self._localize_unambiguously(local, self._zone)
         if zone.upper() in {"Z", "UTC", "GMT"}:
             return local.replace(tzinfo=UTC)
-        if (offset := _OFFSET.fullmatch(zone)) is not None:
+        if (offset := _UTC_OFFSET_PATTERN.fullmatch(zone)) is not None:
             return local.replace(tzinfo=self._fixed(offset))
         for fold in (0, 1):
             here = local.replace(tzinfo=self._zone, fold=fold)
             if here.tzname() == zone and here.astimezone(UTC).astimezone(self._zone) == here:
                 return here
         try:
-            return self._unambiguous(local, ZoneInfo(zone))
+            return self._localize_unambiguously(local, ZoneInfo(zone))
         except (ZoneInfoNotFoundError, ValueError, OSError):
-            raise self._refused(f"has the unknown time zone {zone!r}") from None
+            raise self._build_time_error(f"has the unknown time zone {zone!r}") from None
 
     def _fixed(self, offset: re.Match[str]) -> timezone:
         minutes = int(offset[2]) * 60 + int(offset[3] or 0)
         if minutes > 14 * 60 or int(offset[3] or 0) > 59:
-            raise self._refused("has an invalid time zone")
+            raise self._build_time_error("has an invalid time zone")
         return timezone(timedelta(minutes=-minutes if offset[1] == "-" else minutes))
 
-    def _unambiguous(self, local: datetime, zone: tzinfo) -> datetime:
+    def _localize_unambiguously(self, local: datetime, zone: tzinfo) -> datetime:
         """Attach a time zone to a local time. Raise TimeError if a change of daylight saving time
         makes that time occur twice or not at all.
         """
@@ -203,18 +215,18 @@ class _TimeParser:
         if offsets[0] == offsets[1]:
             return first
         if offsets[0] < offsets[1]:
-            raise self._refused("was left out when clocks were set forward")
-        raise self._refused(
+            raise self._build_time_error("was left out when clocks were set forward")
+        raise self._build_time_error(
             f"came twice, because clocks were set back ({zone})",
             f"Write {first.isoformat()} for the first time or {second.isoformat()} for the second.",
         )
 
 
-def _microseconds(part: str | None) -> int:
+def _fraction_to_microseconds(part: str | None) -> int:
     return int((part or "0").ljust(6, "0")[:6])
 
 
-def _time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int] | None:
+def _parse_time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int] | None:
     """Return hour, minute, second and microsecond of a match, or None if they are out of range."""
     if clock is None:
         return 0, 0, 0, 0
@@ -225,20 +237,20 @@ def _time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int] | Non
         hour = hour % 12 + 12 * (clock[5].lower() == "p")
     if hour > 23 or minute > 59 or second > 59:
         return None
-    return hour, minute, second, _microseconds(clock[4])
+    return hour, minute, second, _fraction_to_microseconds(clock[4])
 
 
 class LocalZone(tzinfo):
     """The time zone of this machine, or of the TZ variable, with its past and future changes."""
 
-    def _at(self, moment: datetime | None) -> datetime:
+    def _as_local_datetime(self, moment: datetime | None) -> datetime:
         return (moment or datetime.now(UTC)).replace(tzinfo=None).astimezone()
 
     def utcoffset(self, moment: datetime | None) -> timedelta | None:
-        return self._at(moment).utcoffset()
+        return self._as_local_datetime(moment).utcoffset()
 
     def tzname(self, moment: datetime | None) -> str | None:
-        return self._at(moment).tzname()
+        return self._as_local_datetime(moment).tzname()
 
     def dst(self, moment: datetime | None) -> timedelta | None:
         del moment

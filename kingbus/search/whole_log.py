@@ -10,33 +10,33 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import trio
 
 from kingbus.archive.errors import ArchiveKeyError, StoreError
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_rows import ReadableBinlog
 
 if TYPE_CHECKING:
     from kingbus.archive.archived_file import ArchivedFile
     from kingbus.archive.archiver import Archiver
 
-RETRY_FOR_SECONDS: Final = 20.0
-RETRY_SECONDS: Final = 1.0
-ANSWER_SECONDS: Final = 300.0
+STORE_RETRY_TOTAL_SECONDS: Final = 20.0
+STORE_RETRY_PAUSE_SECONDS: Final = 1.0
+STORE_TIMEOUT_SECONDS: Final = 300.0
 """The timeout of a request to the archive's store.
 
 A mount can hang for ever, but the first reading of a large catalogue takes minutes too.
 """
-THREADS: Final = 2
+ARCHIVE_READER_THREADS: Final = 2
 """The most threads that read the archive at once. Decompressing a chunk keeps a processor busy."""
 
-_limiter = trio.lowlevel.RunVar[trio.CapacityLimiter]("archive readers")
+_archive_thread_limiter = trio.lowlevel.RunVar[trio.CapacityLimiter]("archive readers")
 _T = TypeVar("_T")
 
 
-async def whole_log(
-    live: Readable,
+async def open_log_with_archive(
+    live: ReadableBinlog,
     archive: "Archiver | None",
     *,
-    retry_for_seconds: float = RETRY_FOR_SECONDS,
-    answer_seconds: float = ANSWER_SECONDS,
-) -> Readable:
+    retry_for_seconds: float = STORE_RETRY_TOTAL_SECONDS,
+    answer_seconds: float = STORE_TIMEOUT_SECONDS,
+) -> ReadableBinlog:
     """Return a view of archive and log as one log, for one reader that only moves forward.
 
     Raises StoreError if the archive's content is unknown and cannot be queried. A request to the
@@ -44,45 +44,49 @@ async def whole_log(
     """
     if archive is None:
         return live
-    from kingbus.archive.extended_log import ExtendedLog
+    from kingbus.archive.extended_log import LogWithArchive
 
     catalogue = archive.catalogue
 
-    async def in_time(call: Callable[[], Awaitable[_T]]) -> _T:
+    async def call_with_timeout(call: Callable[[], Awaitable[_T]]) -> _T:
         with trio.move_on_after(answer_seconds):
             return await call()
         raise StoreError(f"{catalogue.store.shown} has not answered for {answer_seconds:g} s")
 
-    refresh = partial(_with_retries, partial(in_time, archive.refresh), retry_for_seconds)
+    refresh = partial(
+        _retry_store_call, partial(call_with_timeout, archive.refresh), retry_for_seconds
+    )
 
     async def fetch(file: "ArchivedFile", number: int) -> bytes:
         read = partial(file.chunk, catalogue.store, number)
         in_thread = partial(
-            trio.to_thread.run_sync, read, abandon_on_cancel=True, limiter=_threads()
+            trio.to_thread.run_sync, read, abandon_on_cancel=True, limiter=_get_thread_limiter()
         )
-        return await _with_retries(partial(in_time, in_thread), RETRY_FOR_SECONDS)
+        return await _retry_store_call(
+            partial(call_with_timeout, in_thread), STORE_RETRY_TOTAL_SECONDS
+        )
 
     held = live.state.files
     if held and catalogue.file(held[0].ordinal - 1) is None:
         # Reload the archive's catalogue, because another node may have archived and purged the
         # previous file a moment ago.
         await refresh()
-    return ExtendedLog(live, catalogue, refresh=refresh, fetch=fetch)
+    return LogWithArchive(live, catalogue, refresh=refresh, fetch=fetch)
 
 
-def _threads() -> trio.CapacityLimiter:
+def _get_thread_limiter() -> trio.CapacityLimiter:
     """Return this event loop's limiter for threads that read the archive.
 
     Each loop has its own, because a thread that outlives its loop never returns its token.
     """
     try:
-        return _limiter.get()
+        return _archive_thread_limiter.get()
     except LookupError:
-        _limiter.set(trio.CapacityLimiter(THREADS))
-        return _limiter.get()
+        _archive_thread_limiter.set(trio.CapacityLimiter(ARCHIVE_READER_THREADS))
+        return _archive_thread_limiter.get()
 
 
-async def _with_retries(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
+async def _retry_store_call(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
     """Call the archive's store, and retry for up to `seconds_max` while the call fails. Raises the
     last StoreError.
     """
@@ -93,6 +97,6 @@ async def _with_retries(call: Callable[[], Awaitable[_T]], seconds_max: float) -
         except ArchiveKeyError:
             raise  # Do not retry, because waiting does not fix a wrong encryption key.
         except StoreError:
-            if trio.current_time() + RETRY_SECONDS > give_up_at:
+            if trio.current_time() + STORE_RETRY_PAUSE_SECONDS > give_up_at:
                 raise
-        await trio.sleep(RETRY_SECONDS)
+        await trio.sleep(STORE_RETRY_PAUSE_SECONDS)

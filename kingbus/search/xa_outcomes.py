@@ -18,32 +18,37 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
+from kingbus.relay.served_rows import PurgedWhileReadingError, ReadableBinlog, Row
 from kingbus.relay.walk import FilteredWalk
-from kingbus.search.criteria import Criteria, Found
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.prefilter import Prefilter, may_match
-from kingbus.search.scanner import events_in
+from kingbus.search.scanner import iter_event_data
 from kingbus.statements.statement import QUERIES, statement_of
 
-PREPARED: Final = "prepared"
-COMMITTED: Final = "committed"
-ROLLED_BACK: Final = "rolled back"
+XA_PREPARED_OUTCOME: Final = "prepared"
+XA_COMMITTED_OUTCOME: Final = "committed"
+XA_ROLLED_BACK_OUTCOME: Final = "rolled back"
 
-_XA: Final = Criteria(text="XA")
-_OUTCOMES: Final = {("XA", "COMMIT"): COMMITTED, ("XA", "ROLLBACK"): ROLLED_BACK}
+_XA_SEARCH_CRITERIA: Final = SearchCriteria(text="XA")
+_OUTCOME_BY_XA_VERB: Final = {
+    ("XA", "COMMIT"): XA_COMMITTED_OUTCOME,
+    ("XA", "ROLLBACK"): XA_ROLLED_BACK_OUTCOME,
+}
 
 _XaEnd = tuple[int, str, str]
 """An XA COMMIT or XA ROLLBACK in the log: its position, its XID in lower case, and the outcome."""
 
 
-async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
+async def resolve_xa_outcomes(
+    log: ReadableBinlog, every: Sequence[FoundTransaction]
+) -> list[FoundTransaction]:
     """Return the transactions, which must be in log order, with `xa` set for those that have an
     XID.
 
     The log is read from the first XA transaction on until all of them have ended. Errors of reading
     the log are passed on.
     """
-    result = [replace(found, xa=PREPARED) if found.xid else found for found in every]
+    result = [replace(found, xa=XA_PREPARED_OUTCOME) if found.xid else found for found in every]
     ahead = deque(at for at, found in enumerate(every) if found.xid)
     if not ahead:
         return result
@@ -52,7 +57,9 @@ async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
     if first.file not in numbers:
         raise PurgedWhileReadingError(f"{first.file} was purged while it was read")
     prepared: dict[str, int] = {}
-    steps = FilteredWalk(log, files[numbers[first.file] :], _needs, position=first.position)
+    steps = FilteredWalk(
+        log, files[numbers[first.file] :], _may_contain_xa_end, position=first.position
+    )
     with log.reading():
         while (ahead or prepared) and (step := await steps.next()) is not None:
             number = numbers[step.file.served_name]
@@ -69,31 +76,31 @@ async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
     return result
 
 
-def _needs(_gtids: GtidSet, contents: Contents | None) -> bool:
+def _may_contain_xa_end(_gtids: GtidSet, contents: Contents | None) -> bool:
     # Ignore the statement texts that annotate row events, because XA COMMIT and XA ROLLBACK change
     # no rows.
-    return may_match(_XA, contents and replace(contents, has_annotations=False))
+    return may_match(_XA_SEARCH_CRITERIA, contents and replace(contents, has_annotations=False))
 
 
-def _ended(found: Found, outcome: str) -> Found:
-    if outcome == ROLLED_BACK:
+def _ended(found: FoundTransaction, outcome: str) -> FoundTransaction:
+    if outcome == XA_ROLLED_BACK_OUTCOME:
         return replace(found, xa=outcome, kind="", rows=0, changes={})
     return replace(found, xa=outcome)
 
 
 def _find_xa_ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_XaEnd]:
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    relevant = Prefilter(_XA, crc_bytes=crc_bytes)
+    relevant = Prefilter(_XA_SEARCH_CRITERIA, crc_bytes=crc_bytes)
     ends = []
     for row, batch in parts:
         packets = relevant.packets(batch, row.row.packets)
         assert packets is not None, "the criteria have a text"
         for packet in packets[np.isin(batch.event_types[packets], list(QUERIES))].tolist():
-            event, _, _ = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
+            event, _, _ = next(iter_event_data(batch, packet, packet + 1, crc_bytes=crc_bytes))
             try:
                 statement = statement_of(event)
             except MalformedEventError:
                 continue
-            if outcome := _OUTCOMES.get((statement.verb, statement.object)):
+            if outcome := _OUTCOME_BY_XA_VERB.get((statement.verb, statement.object)):
                 ends.append((batch.position_of(packet), statement.label.lower(), outcome))
     return ends

@@ -27,38 +27,38 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.certificate_files import UNREADABLE
+from kingbus.security.certificate_files import X509_PARSE_ERRORS
 from kingbus.security.secrets import ClusterSecret, Secret
 
-MEMBER: Final = "member"
+MEMBER_ROLE: Final = "member"
 """The role in a member's certificate."""
 API: Final = "api"
 """The role in the certificate of a member's admin API, which gives no access anywhere."""
 AUTHORITY_NAME: Final = "kingbus cluster CA"
 """The prefix of the common name of every generation of the certificate authority."""
-VALID: Final = timedelta(days=90)
-RENEWED_BEFORE: Final = timedelta(days=30)
+CERTIFICATE_LIFETIME: Final = timedelta(days=90)
+RENEWAL_LEAD_TIME: Final = timedelta(days=30)
 CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """New certificates are valid from this much earlier, for members with slow clocks."""
-GENERATIONS_AHEAD: Final = 4
+TRUSTED_FUTURE_GENERATIONS: Final = 4
 """How many later generations of the CA are trusted, for a member that was down while they
 changed.
 """
-GENERATIONS_MAX: Final = 200
+CA_GENERATIONS_MAX: Final = 200
 """How many CA generations a member searches for a certificate's issuer. It takes 15 ms, once."""
 SERIAL_SUFFIX_BITS: Final = 80
 """The random part of a serial number that has a prefix of 64 bits. RFC 5280 allows 159 in all."""
 
 ClientKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
 
-_BOTH_ENDS: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
-_CURVE: Final = ec.SECP256R1()
-_SIGNATURE: Final = ec.ECDSA(hashes.SHA256())
-_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+_SERVER_AND_CLIENT_USAGES: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+_ELLIPTIC_CURVE: Final = ec.SECP256R1()
+_SIGNATURE_ALGORITHM: Final = ec.ECDSA(hashes.SHA256())
+_CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 # A CA key is derived from 128 more bits than the curve's order has, to avoid modulo bias.
-_KEY_BYTES: Final = 48
-_BEGIN: Final = datetime(2024, 1, 1, tzinfo=UTC)
-_END: Final = datetime(2124, 1, 1, tzinfo=UTC)
+_DERIVED_KEY_BYTES: Final = 48
+_CA_VALID_FROM: Final = datetime(2024, 1, 1, tzinfo=UTC)
+_CA_VALID_UNTIL: Final = datetime(2124, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class IssuedCertificate:
         That is also the case if the clock was ahead when the certificate was issued, because other
         members would refuse it for a long time.
         """
-        issued_at = self.renewed_at - VALID + RENEWED_BEFORE
+        issued_at = self.renewed_at - CERTIFICATE_LIFETIME + RENEWAL_LEAD_TIME
         return not issued_at - CLOCK_SKEW_MAX <= now < self.renewed_at
 
 
@@ -134,12 +134,12 @@ class Authority:
     @staticmethod
     def of(secret: ClusterSecret, generation: int = 1) -> "Authority":
         """Derive the certificate authority of the given generation from a cluster key."""
-        return _authority(secret.key, generation)
+        return _cached_authority(secret.key, generation)
 
     @cached_property
     def fingerprint(self) -> str:
         """SHA-256 of the public key, in hexadecimal. The certificate itself differs by member."""
-        return fingerprint_of(self.key.public_key())
+        return public_key_fingerprint(self.key.public_key())
 
     def certificate(self) -> str:
         """Return the authority's own certificate (PEM), which verifies members' certificates."""
@@ -149,7 +149,7 @@ class Authority:
     def _own(self) -> x509.Certificate:
         return _sign_ca_certificate(self, by=self)
 
-    def followed_by(self, successor: "Authority") -> "FormerAuthority":
+    def concatenate_layout(self, successor: "Authority") -> "FormerAuthority":
         """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
         der = serialization.Encoding.DER
         return FormerAuthority(
@@ -161,9 +161,13 @@ class Authority:
         self, identity: Identity, now: datetime, *, hosts: Sequence[x509.GeneralName] = ()
     ) -> IssuedCertificate:
         """Issue a certificate with a new key, valid for both the client and the server side."""
-        key = ec.generate_private_key(_CURVE)
-        builder = self._builder(identity.name(), key.public_key(), now=now, until=now + VALID)
-        builder = builder.add_extension(_extended_key_usage(*_BOTH_ENDS), critical=False)
+        key = ec.generate_private_key(_ELLIPTIC_CURVE)
+        builder = self._new_certificate_builder(
+            identity.name(), key.public_key(), now=now, until=now + CERTIFICATE_LIFETIME
+        )
+        builder = builder.add_extension(
+            _extended_key_usage(*_SERVER_AND_CLIENT_USAGES), critical=False
+        )
         if hosts:
             builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
         made = builder.sign(self.key, hashes.SHA256())
@@ -175,7 +179,7 @@ class Authority:
         return IssuedCertificate(
             certificate=made.public_bytes(serialization.Encoding.PEM).decode(),
             key=Secret(pem.decode()),
-            renewed_at=now + VALID - RENEWED_BEFORE,
+            renewed_at=now + CERTIFICATE_LIFETIME - RENEWAL_LEAD_TIME,
         )
 
     def issue_client(
@@ -186,14 +190,16 @@ class Authority:
         `serial_prefix` is the prefix of serial numbers that the name's latest revocation has set.
         """
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        builder = self._builder(subject, key, now=now, until=min(until, _END), prefix=serial_prefix)
+        builder = self._new_certificate_builder(
+            subject, key, now=now, until=min(until, _CA_VALID_UNTIL), prefix=serial_prefix
+        )
         builder = builder.add_extension(
             _extended_key_usage(ExtendedKeyUsageOID.CLIENT_AUTH), critical=False
         )
         made = builder.sign(self.key, hashes.SHA256())
         return made.public_bytes(serialization.Encoding.PEM).decode()
 
-    def _builder(
+    def _new_certificate_builder(
         self, subject: x509.Name, key: ClientKey, *, now: datetime, until: datetime, prefix: int = 0
     ) -> x509.CertificateBuilder:
         public, serial = self.key.public_key(), x509.random_serial_number()
@@ -208,7 +214,7 @@ class Authority:
             .not_valid_before(now - CLOCK_SKEW_MAX)
             .not_valid_after(until)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(signs=False), critical=True)
+            .add_extension(_build_key_usage(signs=False), critical=True)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(public), critical=False
             )
@@ -224,22 +230,24 @@ class Authority:
             return False
         return True
 
-    def vouch(self, member: Identity, fingerprint: bytes) -> bytes:
+    def sign_certificate_ownership(self, member: Identity, fingerprint: bytes) -> bytes:
         """Sign a statement that the operator-provided certificate with this fingerprint belongs to
         `member`.
 
         Such a certificate names only a host, so peers need the statement to know which member
         answers.
         """
-        return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE)
+        return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM)
 
-    def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
+    def verifies_ownership_proof(
+        self, member: Identity, fingerprint: bytes, signature: bytes
+    ) -> bool:
         """Return whether this authority made `signature`, which states that the certificate with
         this fingerprint belongs to `member`.
         """
         try:
             self.key.public_key().verify(
-                signature, _statement_to_sign(member, fingerprint), _SIGNATURE
+                signature, _statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM
             )
         except InvalidSignature:
             return False
@@ -269,45 +277,49 @@ def _sign_ca_certificate(authority: Authority, *, by: Authority) -> x509.Certifi
         .issuer_name(by.name)
         .public_key(own)
         .serial_number(int(authority.fingerprint[:30], 16))
-        .not_valid_before(_BEGIN)
-        .not_valid_after(_END)
+        .not_valid_before(_CA_VALID_FROM)
+        .not_valid_after(_CA_VALID_UNTIL)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_usage(signs=True), critical=True)
+        .add_extension(_build_key_usage(signs=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(own), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(theirs), critical=False)
         .sign(by.key, hashes.SHA256())
     )
 
 
-@lru_cache(maxsize=4 * (GENERATIONS_AHEAD + 1))
-def _authority(key: bytes, generation: int) -> Authority:
+@lru_cache(maxsize=4 * (TRUSTED_FUTURE_GENERATIONS + 1))
+def _cached_authority(key: bytes, generation: int) -> Authority:
     return Authority(generation=generation, key=_derive_ca_key(key, generation))
 
 
 def _derive_ca_key(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
     info = b"kingbus certificate authority %d" % generation
-    derived = HKDF(algorithm=hashes.SHA256(), length=_KEY_BYTES, salt=None, info=info).derive(key)
-    number = int.from_bytes(derived) % (_ORDER - 1) + 1
-    return ec.derive_private_key(number, _CURVE)
+    derived = HKDF(
+        algorithm=hashes.SHA256(), length=_DERIVED_KEY_BYTES, salt=None, info=info
+    ).derive(key)
+    number = int.from_bytes(derived) % (_CURVE_ORDER - 1) + 1
+    return ec.derive_private_key(number, _ELLIPTIC_CURVE)
 
 
-@lru_cache(maxsize=4 * GENERATIONS_MAX)
-def _name_of(key: bytes, generation: int) -> str:
-    return _ca_common_name(fingerprint_of(_derive_ca_key(key, generation).public_key()))
+@lru_cache(maxsize=4 * CA_GENERATIONS_MAX)
+def _generation_common_name(key: bytes, generation: int) -> str:
+    return _ca_common_name(public_key_fingerprint(_derive_ca_key(key, generation).public_key()))
 
 
 def _ca_common_name(fingerprint: str) -> str:
     return f"{AUTHORITY_NAME} {fingerprint[:16]}"
 
 
-def _generation_of(shown: x509.Certificate, key: bytes, first: int, ahead: int) -> int | None:
+def _find_issuer_generation(
+    shown: x509.Certificate, key: bytes, first: int, ahead: int
+) -> int | None:
     """Return the CA generation that a certificate names as its issuer, or None if none matches."""
     names = shown.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     name = str(names[0].value) if names else ""
     if not name.startswith(_ca_common_name("")):
         return None
     generations = range(first, first + ahead + 1)
-    return next((each for each in generations if _name_of(key, each) == name), None)
+    return next((each for each in generations if _generation_common_name(key, each) == name), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -345,17 +357,19 @@ class Trust:
 
     def accepted(self) -> str:
         """Return the certificates (PEM) of all accepted authorities."""
-        coming = trusted(self.next_secret, 1) if self.next_secret is not None else ""
-        return trusted(self.secret, self.generation) + coming
+        coming = (
+            trusted_authorities_pem(self.next_secret, 1) if self.next_secret is not None else ""
+        )
+        return trusted_authorities_pem(self.secret, self.generation) + coming
 
-    def after_seeing(self, certificate: bytes) -> "Trust":
+    def updated_from_certificate(self, certificate: bytes) -> "Trust":
         """Return the trusted authorities, updated for a certificate (DER) that another member has
         presented.
 
         If a later generation of the cluster's CA issued the certificate, the cluster changed to
         that generation while this member was away, and no longer accepts earlier generations.
         """
-        return self._issuer(certificate, GENERATIONS_MAX) or self
+        return self._find_issuing_trust(certificate, CA_GENERATIONS_MAX) or self
 
     def precedes(self, other: "Trust") -> bool:
         """Return whether `other` trusts a newer generation of the cluster's CA, or the CA of the
@@ -367,21 +381,27 @@ class Trust:
 
     def has_issued(self, certificate: bytes) -> bool:
         """Return whether an accepted authority issued the certificate (DER)."""
-        return self._issuer(certificate, GENERATIONS_AHEAD) is not None
+        return self._find_issuing_trust(certificate, TRUSTED_FUTURE_GENERATIONS) is not None
 
-    def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
+    def verifies_ownership_proof(
+        self, member: Identity, fingerprint: bytes, signature: bytes
+    ) -> bool:
         """Return whether an accepted authority signed that a certificate is this member's."""
         accepted = [*_accepted_generations(self.secret, self.generation)]
         if self.next_secret is not None:
             accepted += _accepted_generations(self.next_secret, 1)
-        return any(each.has_vouched(member, fingerprint, signature) for each in accepted)
+        return any(
+            each.verifies_ownership_proof(member, fingerprint, signature) for each in accepted
+        )
 
-    def _issuer(self, certificate: bytes, ahead: int) -> "Trust | None":
+    def _find_issuing_trust(self, certificate: bytes, ahead: int) -> "Trust | None":
         shown = parse_certificate(certificate)
         if shown is None:
             return None
         for secret, first in ((self.secret, self.generation), (self.next_secret, 1)):
-            generation = _generation_of(shown, secret.key, first, ahead) if secret else None
+            generation = (
+                _find_issuer_generation(shown, secret.key, first, ahead) if secret else None
+            )
             if secret and generation and Authority.of(secret, generation).has_issued(shown):
                 following = self.next_secret if secret == self.secret else None
                 return Trust(secret=secret, generation=generation, next_secret=following)
@@ -413,7 +433,7 @@ class Lineage:
         """Return the certificate chain (PEM) that links the current CA to each former CA."""
         return "".join(ssl.DER_cert_to_PEM_cert(each.successor) for each in self.former)
 
-    def of_clients(self) -> str:
+    def client_authorities_pem(self) -> str:
         """Return the authorities (PEM) whose client certificates are accepted.
 
         They include the latest former authority, so that one change of key locks nobody out.
@@ -422,7 +442,7 @@ class Lineage:
         return self.trust.accepted() + "".join(map(ssl.DER_cert_to_PEM_cert, before))
 
 
-def is_or_follows(
+def is_pinned_ca_or_successor(
     authority: x509.Certificate, former: Sequence[FormerAuthority], fingerprint: str
 ) -> bool:
     """Return whether `authority` has this fingerprint, or is a proven successor of a CA that has.
@@ -430,7 +450,7 @@ def is_or_follows(
     The arguments are untrusted: both the certificates and their order are checked.
     """
     for each in former:
-        if fingerprint_of(authority.public_key()) == fingerprint:
+        if public_key_fingerprint(authority.public_key()) == fingerprint:
             return True
         try:
             signer = x509.load_der_x509_certificate(each.certificate)
@@ -439,39 +459,39 @@ def is_or_follows(
             # Check that the successor is a CA certificate. The same key also signs members'
             # certificates, so the signature alone proves nothing.
             limits = successor.extensions.get_extension_for_class(x509.BasicConstraints).value
-        except (*UNREADABLE, TypeError, InvalidSignature, x509.ExtensionNotFound):
+        except (*X509_PARSE_ERRORS, TypeError, InvalidSignature, x509.ExtensionNotFound):
             return False
         if not limits.ca or successor.public_key() != authority.public_key():
             return False
         authority = signer
-    return fingerprint_of(authority.public_key()) == fingerprint
+    return public_key_fingerprint(authority.public_key()) == fingerprint
 
 
 def parse_certificate(certificate: bytes) -> x509.Certificate | None:
     """Parse a peer's certificate (DER), or return None if only OpenSSL can read it."""
     try:
         return x509.load_der_x509_certificate(certificate)
-    except UNREADABLE:
+    except X509_PARSE_ERRORS:
         return None
 
 
-def trusted(secret: ClusterSecret, generation: int) -> str:
+def trusted_authorities_pem(secret: ClusterSecret, generation: int) -> str:
     """Return the CA certificates (PEM) of `generation` and the next GENERATIONS_AHEAD ones."""
     return "".join(each.certificate() for each in _accepted_generations(secret, generation))
 
 
-def of_any_generation(secret: ClusterSecret) -> str:
+def all_generations_pem(secret: ClusterSecret) -> str:
     """Return the CA certificates (PEM) of all generations, for a caller who only knows the key."""
-    generations = range(1, GENERATIONS_MAX + 1)
+    generations = range(1, CA_GENERATIONS_MAX + 1)
     return "".join(Authority.of(secret, each).certificate() for each in generations)
 
 
 def _accepted_generations(secret: ClusterSecret, generation: int) -> Iterator[Authority]:
-    for each in range(generation, generation + GENERATIONS_AHEAD + 1):
+    for each in range(generation, generation + TRUSTED_FUTURE_GENERATIONS + 1):
         yield Authority.of(secret, each)
 
 
-def fingerprint_of(key: object) -> str:
+def public_key_fingerprint(key: object) -> str:
     """Return the SHA-256 of a public key (DER) in hexadecimal, or "" if it is not an EC key."""
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return ""
@@ -485,7 +505,7 @@ def _extended_key_usage(*purposes: x509.ObjectIdentifier) -> x509.ExtendedKeyUsa
     return x509.ExtendedKeyUsage(purposes)
 
 
-def _usage(*, signs: bool) -> x509.KeyUsage:
+def _build_key_usage(*, signs: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs,
         key_cert_sign=signs,

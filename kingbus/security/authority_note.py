@@ -13,13 +13,13 @@ from kingbus.security.authority import Trust
 from kingbus.security.secrets import ClusterSecret
 
 
-def note_trust(path: Path, trust: Trust) -> None:
+def write_ca_generation_file(path: Path, trust: Trust) -> None:
     """Write the current key id and CA generation to `path`. Raises OSError. Blocks."""
     text = f"{trust.secret.key_id} {trust.generation}\n"
     replace_file(path, text.encode(), mode=0o640)
 
 
-def noted_trust(path: Path, secret: ClusterSecret) -> Trust:
+def read_ca_generation_file(path: Path, secret: ClusterSecret) -> Trust:
     """Read which CA the node trusted when it last ran, or assume the first generation. Blocks."""
     with suppress(OSError, ValueError):
         key_id, generation = path.read_text().split()

@@ -21,24 +21,26 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kingbus.errors import KingbusError
-from kingbus.syscalls import memory_file
+from kingbus.syscalls import create_memory_file
 
 Name: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
 
 FILE_BYTES_MAX: Final = 1 << 20
 """The largest certificate file that is read. The bundle of all public CAs is a quarter of this."""
 
-_LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
-_LABEL = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
-_COMPLETE = re.compile(rb"^-----END [A-Z0-9 ]+-----", re.MULTILINE)
-_CERTIFICATES = frozenset({b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE"})
+_PEM_CRL_PATTERN = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
+_PEM_BEGIN_PATTERN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
+_PEM_END_PATTERN = re.compile(rb"^-----END [A-Z0-9 ]+-----", re.MULTILINE)
+_PEM_CERTIFICATE_LABELS = frozenset({b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE"})
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _DER_SEQUENCE = b"\x30"
-_NO_PAIR = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
+_KEY_MISMATCH_REASONS = frozenset(
+    {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
+)
 """OpenSSL's reasons for a key that does not belong to the certificate."""
-_UNKNOWN_ISSUER = frozenset({18, 19, 20, 21})
+_UNKNOWN_ISSUER_CODES = frozenset({18, 19, 20, 21})
 """The numbers of OpenSSL's `X509_V_ERR_...` errors that mean that the issuer is not trusted."""
-UNREADABLE: Final = (ValueError, x509.InvalidVersion)
+X509_PARSE_ERRORS: Final = (ValueError, x509.InvalidVersion)
 """The errors that `x509` raises for certificates that only the less strict OpenSSL can read."""
 
 
@@ -84,7 +86,7 @@ class CertificatePair:
             )
         return ""
 
-    def unfit_for_servers(self) -> str:
+    def server_usage_problem(self) -> str:
         """Return a message if the certificate is not meant for servers, or else an empty string."""
         with suppress(IndexError, ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
             purposes = self.chain[0].extensions.get_extension_for_class(x509.ExtendedKeyUsage)
@@ -138,7 +140,7 @@ class Authorities:
     @property
     def can_sign(self) -> bool:
         """Whether at least one of the certificates belongs to a CA, not to a server or a client."""
-        return not self.chain or any(map(_can_sign, self.chain))
+        return not self.chain or any(map(_is_ca_certificate, self.chain))
 
     def refusal(self, pair: CertificatePair) -> str:
         """Return why a client with these CAs would refuse `pair`, or "" if it would accept it.
@@ -156,16 +158,16 @@ class Authorities:
                 with suppress(ssl.SSLWantReadError):
                     side.do_handshake()
         except ssl.SSLCertVerificationError as error:
-            if error.verify_code in _UNKNOWN_ISSUER:
+            if error.verify_code in _UNKNOWN_ISSUER_CODES:
                 return f"{pair.cert} is not signed by an authority in {self.path}"
             return f"{pair.cert} cannot be verified with {self.path}: {error.verify_message}"
         except ssl.SSLError as error:
-            return f"{pair.cert} cannot be used: {_reason(error)}"
+            return f"{pair.cert} cannot be used: {_openssl_reason(error)}"
         return ""
 
     def load_into(self, context: ssl.SSLContext) -> None:
         """Make `context` verify the other side with these authorities. Raises OSError."""
-        with _in_memory(self.text) as (file,):
+        with _as_in_memory_files(self.text) as (file,):
             context.load_verify_locations(file)
         if self.can_sign:
             set_chain_rules(context)
@@ -184,16 +186,20 @@ class Authorities:
         return f"{self.path} expired on {_format_time(last)}"
 
 
-def read_pair(cert: Path, key: Path) -> CertificatePair:
+def read_certificate_and_key(cert: Path, key: Path) -> CertificatePair:
     """Read a certificate and its key. Does not check dates and names. Raises CertificateError."""
-    certificates, private = _read(cert, "cert"), _read(key, "key")
+    certificates, private = _read_pem_file(cert, "cert"), _read_pem_file(key, "key")
     if not _has_certificate(certificates):
-        if _has_key(certificates) and _has_certificate(private) and not _has_key(private):
+        if (
+            _has_private_key(certificates)
+            and _has_certificate(private)
+            and not _has_private_key(private)
+        ):
             raise CertificateError("", f"{cert} holds the key and {key} the certificate: swap them")
         raise CertificateError(
             "cert", f"{cert} holds {_describe_content(certificates)}, not a certificate"
         )
-    if not _has_key(private):
+    if not _has_private_key(private):
         raise CertificateError(
             "key", f"{key} holds {_describe_content(private)}, not a private key"
         )
@@ -207,15 +213,15 @@ def read_pair(cert: Path, key: Path) -> CertificatePair:
     try:
         pair.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     except OSError as error:
-        _check_complete(cert, certificates, "cert")
-        _check_complete(key, private, "key")
-        raise _refusal(pair, key, error) from None
+        _check_pem_complete(cert, certificates, "cert")
+        _check_pem_complete(key, private, "key")
+        raise _key_pair_error(pair, key, error) from None
     return pair
 
 
 def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
     """Return why clients would refuse a certificate for `host`, or "" if they would accept it."""
-    names = _names(certificate) if certificate is not None else []
+    names = _subject_alt_names(certificate) if certificate is not None else []
     if any(_name_matches_host(name, host) for name in names):
         return ""
     shown = ", ".join(map(str, names)) if names else "no host at all (it has no subjectAltName)"
@@ -224,28 +230,30 @@ def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
 
 def read_authorities(path: Path) -> Authorities:
     """Read the authorities in a file. Does not check dates. Raises CertificateError."""
-    text = _read(path, "ca")
+    text = _read_pem_file(path, "ca")
     if not _has_certificate(text):
         raise CertificateError("ca", f"{path} holds {_describe_content(text)}, not a certificate")
     try:
         # Load the text that was already read instead of the path, because a pipe can be read only
         # once.
-        with _in_memory(text) as (file,):
+        with _as_in_memory_files(text) as (file,):
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
     except OSError as error:
-        _check_complete(path, text, "ca")
-        for each in _LIST.findall(text):
+        _check_pem_complete(path, text, "ca")
+        for each in _PEM_CRL_PATTERN.findall(text):
             # Parse each revocation list to find a damaged one, because OpenSSL does not say which
             # part is damaged.
             _parse_revocation_list(path, each)
-        raise CertificateError("ca", f"{path} cannot be used: {_reason(error)}") from None
+        raise CertificateError("ca", f"{path} cannot be used: {_openssl_reason(error)}") from None
     return Authorities(path=path, chain=_parse_certificates(text), text=text)
 
 
 def read_authorities_of_clients(path: Path) -> Authorities:
     """Read a CA file like `read_authorities`, and also its revocation lists for clients."""
     found = read_authorities(path)
-    lists = [_revocation_list(path, each, found.chain) for each in _LIST.findall(found.text)]
+    lists = [
+        _load_signed_crl(path, each, found.chain) for each in _PEM_CRL_PATTERN.findall(found.text)
+    ]
     return replace(found, lists=tuple(lists))
 
 
@@ -261,12 +269,12 @@ def set_chain_rules(context: ssl.SSLContext) -> None:
 
 def load_pem(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:
     """Make a context use a certificate that is in memory. Raises OSError."""
-    with _in_memory(certificates, key) as (cert_file, key_file):
-        context.load_cert_chain(cert_file, key_file, password=_no_passphrase)
+    with _as_in_memory_files(certificates, key) as (cert_file, key_file):
+        context.load_cert_chain(cert_file, key_file, password=_refuse_passphrase_prompt)
 
 
 @contextmanager
-def _in_memory(*texts: bytes) -> Iterator[list[str]]:
+def _as_in_memory_files(*texts: bytes) -> Iterator[list[str]]:
     """Yield paths of in-memory files with these texts.
 
     `ssl` reads only files, but a private key that is stored encrypted must not reach a disk.
@@ -274,7 +282,7 @@ def _in_memory(*texts: bytes) -> Iterator[list[str]]:
     with ExitStack() as stack:
         paths = []
         for text in texts:
-            descriptor = memory_file("kingbus-certificate")
+            descriptor = create_memory_file("kingbus-certificate")
             file = stack.enter_context(os.fdopen(descriptor, "wb"))
             file.write(text)
             file.flush()
@@ -282,12 +290,12 @@ def _in_memory(*texts: bytes) -> Iterator[list[str]]:
         yield paths
 
 
-def _no_passphrase() -> str:
+def _refuse_passphrase_prompt() -> str:
     # Without this callback, OpenSSL would ask at the terminal, and a service would hang.
     raise ssl.SSLError("the key has a passphrase")
 
 
-def _read(path: Path, part: str) -> bytes:
+def _read_pem_file(path: Path, part: str) -> bytes:
     try:
         with path.open("rb") as file:
             text = file.read(FILE_BYTES_MAX + 1)
@@ -315,23 +323,23 @@ def _read(path: Path, part: str) -> bytes:
 
 
 def _has_certificate(text: bytes) -> bool:
-    return not _CERTIFICATES.isdisjoint(_LABEL.findall(text))
+    return not _PEM_CERTIFICATE_LABELS.isdisjoint(_PEM_BEGIN_PATTERN.findall(text))
 
 
-def _has_key(text: bytes) -> bool:
-    return any(label.endswith(b"PRIVATE KEY") for label in _LABEL.findall(text))
+def _has_private_key(text: bytes) -> bool:
+    return any(label.endswith(b"PRIVATE KEY") for label in _PEM_BEGIN_PATTERN.findall(text))
 
 
 def _describe_content(text: bytes) -> str:
     """Describe what a PEM file contains, for an error message."""
-    labels = [label.decode().lower() for label in _LABEL.findall(text)]
+    labels = [label.decode().lower() for label in _PEM_BEGIN_PATTERN.findall(text)]
     return f"a {labels[0]}" if labels else "nothing in PEM form"
 
 
-def _check_complete(path: Path, text: bytes, part: str) -> None:
+def _check_pem_complete(path: Path, text: bytes, part: str) -> None:
     """Raise CertificateError for a file that is truncated or still being written."""
-    labels = _LABEL.findall(text)
-    if len(labels) > len(_COMPLETE.findall(text)):
+    labels = _PEM_BEGIN_PATTERN.findall(text)
+    if len(labels) > len(_PEM_END_PATTERN.findall(text)):
         shown = labels[-1].decode().lower()
         raise CertificateError(part, f"{path} is not complete: it ends in the middle of a {shown}")
 
@@ -339,7 +347,7 @@ def _check_complete(path: Path, text: bytes, part: str) -> None:
 def _parse_certificates(text: bytes) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(text))
-    except UNREADABLE:
+    except X509_PARSE_ERRORS:
         # Return no parsed certificates and let OpenSSL judge the file, because OpenSSL is less
         # strict.
         return ()
@@ -352,12 +360,12 @@ def _parse_revocation_list(path: Path, text: bytes) -> x509.CertificateRevocatio
         raise CertificateError("ca", f"{path} has a revocation list that is damaged") from None
 
 
-def _revocation_list(path: Path, text: bytes, chain: Iterable[x509.Certificate]) -> RevocationList:
+def _load_signed_crl(path: Path, text: bytes, chain: Iterable[x509.Certificate]) -> RevocationList:
     found = _parse_revocation_list(path, text)
     for authority in chain:
-        if authority.subject == found.issuer and _is_signed(found, authority):
+        if authority.subject == found.issuer and _is_crl_signed_by(found, authority):
             return RevocationList(
-                issuer=_subject(authority),
+                issuer=_subject_as_getpeercert(authority),
                 serials=frozenset(each.serial_number for each in found),
                 expires=found.next_update_utc,
             )
@@ -368,14 +376,14 @@ def _revocation_list(path: Path, text: bytes, chain: Iterable[x509.Certificate])
     )
 
 
-def _is_signed(found: x509.CertificateRevocationList, by: x509.Certificate) -> bool:
+def _is_crl_signed_by(found: x509.CertificateRevocationList, by: x509.Certificate) -> bool:
     try:
         return found.is_signature_valid(by.public_key())  # type: ignore[arg-type]  # or TypeError
     except (ValueError, TypeError, UnsupportedAlgorithm):
         return False
 
 
-def _subject(authority: x509.Certificate) -> Name:
+def _subject_as_getpeercert(authority: x509.Certificate) -> Name:
     """Return a CA certificate's subject in the form that `getpeercert` uses."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.public_bytes(serialization.Encoding.DER))
@@ -383,15 +391,17 @@ def _subject(authority: x509.Certificate) -> Name:
     return found[0]["subject"] if found else ()
 
 
-def _refusal(pair: CertificatePair, key: Path, error: OSError) -> CertificateError:
-    if getattr(error, "reason", "") not in _NO_PAIR:
-        return CertificateError("", f"{pair.cert} and {key} cannot be used: {_reason(error)}")
+def _key_pair_error(pair: CertificatePair, key: Path, error: OSError) -> CertificateError:
+    if getattr(error, "reason", "") not in _KEY_MISMATCH_REASONS:
+        return CertificateError(
+            "", f"{pair.cert} and {key} cannot be used: {_openssl_reason(error)}"
+        )
     if any(_key_matches(pair.key, each) for each in pair.chain[1:]):
         return CertificateError("cert", f"{pair.cert}: the certificate of {key} must come first")
     return CertificateError("", f"{pair.cert} and {key} are not a certificate and its key")
 
 
-def _can_sign(certificate: x509.Certificate) -> bool:
+def _is_ca_certificate(certificate: x509.Certificate) -> bool:
     try:
         found = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
@@ -409,13 +419,13 @@ def _key_matches(key: bytes, certificate: x509.Certificate) -> bool:
         return False
 
 
-def _reason(error: Exception) -> str:
+def _openssl_reason(error: Exception) -> str:
     """Return OpenSSL's reason for an error in readable form."""
     reason = getattr(error, "reason", None) or str(error)
     return str(reason).replace("_", " ").lower()
 
 
-def _names(certificate: x509.Certificate) -> list[object]:
+def _subject_alt_names(certificate: x509.Certificate) -> list[object]:
     """Return the host names and IP addresses in a certificate's subjectAltName."""
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

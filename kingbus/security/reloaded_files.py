@@ -17,7 +17,7 @@ from kingbus.security.certificate_files import CertificateError
 _log = get_logger("certificates")
 
 T = TypeVar("T")
-Stamps = tuple[tuple[int, ...] | None, ...]
+FileStamps = tuple[tuple[int, ...] | None, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,8 +60,8 @@ class ReloadedFiles(Generic[T]):
         self._read = read
         self._outdated = outdated
         self._lock = threading.Lock()
-        self._taken = self._stamps()
-        self._failed: Stamps | None = None
+        self._taken = self._current_file_stamps()
+        self._failed: FileStamps | None = None
         self.value = read()
         self.newest = self.value
         """The last valid content of the files, even if the check passed to `refresh` kept it from
@@ -82,7 +82,7 @@ class ReloadedFiles(Generic[T]):
         used yet.
         """
         with self._lock:
-            stamps = self._stamps()
+            stamps = self._current_file_stamps()
             if stamps == self._taken:
                 self.newest = self.value
                 self._report_problem(self._outdated(self.value, datetime.now(UTC)))
@@ -108,11 +108,11 @@ class ReloadedFiles(Generic[T]):
             _log.error("certificate files cannot be used", key=self.key, reason=problem)
         self.problem = problem
 
-    def _stamps(self) -> Stamps:
-        return tuple(_stamp(path) for path in self._files)
+    def _current_file_stamps(self) -> FileStamps:
+        return tuple(_file_change_stamp(path) for path in self._files)
 
 
-def _stamp(path: Path) -> tuple[int, ...] | None:
+def _file_change_stamp(path: Path) -> tuple[int, ...] | None:
     """Return a value that changes with the file, its permissions, or a symlink on its path."""
     try:
         found = path.stat()

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kingbus.pb.command_pb2 import TlsRequirement
 
-_SHORT: Final = {
+_SHORT_ATTRIBUTE_NAMES: Final = {
     "commonName": "CN",
     "countryName": "C",
     "domainComponent": "DC",
@@ -47,11 +47,14 @@ class ConnectionTls:
         """Describe the connection for a log line, in terms that can be compared with REQUIRE."""
         if not self.protocol:
             return "no TLS"
-        shown = f"a certificate with SUBJECT {quoted(self.subject)} ISSUER {quoted(self.issuer)}"
+        shown = (
+            f"a certificate with SUBJECT {quote_sql_string(self.subject)} "
+            f"ISSUER {quote_sql_string(self.issuer)}"
+        )
         return f"{self.protocol}, {self.cipher}, {shown if self.is_verified else 'no certificate'}"
 
 
-PLAIN: Final = ConnectionTls()
+NO_TLS_CONNECTION: Final = ConnectionTls()
 """The properties of a connection without TLS."""
 
 
@@ -68,8 +71,8 @@ def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -
     return ConnectionTls(
         protocol=protocol,
         cipher=cipher,
-        subject=one_line(subject),
-        issuer=one_line(certificate["issuer"]),
+        subject=format_x509_name(subject),
+        issuer=format_x509_name(certificate["issuer"]),
         name=names[0] if len(names) == 1 else "",
         serial=int(certificate["serialNumber"], 16),
         valid_from=ssl.cert_time_to_seconds(certificate["notBefore"]),
@@ -78,15 +81,19 @@ def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -
     )
 
 
-def one_line(name: Iterable[Iterable[tuple[str, str]]]) -> str:
+def format_x509_name(name: Iterable[Iterable[tuple[str, str]]]) -> str:
     """Format an X.509 name as MySQL with OpenSSL 3 compares it: /C=SE/O=Example/CN=client."""
     return "".join(
-        "/" + "+".join(f"{_SHORT.get(kind, kind)}={_printable(value)}" for kind, value in part)
+        "/"
+        + "+".join(
+            f"{_SHORT_ATTRIBUTE_NAMES.get(kind, kind)}={_escape_name_value(value)}"
+            for kind, value in part
+        )
         for part in name
     )
 
 
-def _printable(value: str) -> str:
+def _escape_name_value(value: str) -> str:
     # Escape the separators, or one value could pass for two attributes.
     value = value.replace("/", "\\/").replace("+", "\\+")
     return "".join(
@@ -157,10 +164,10 @@ class Requirement:
         if self.kind != "SPECIFIED":
             return {"": "NONE", "ANY": "SSL"}.get(self.kind, self.kind)
         said = {"SUBJECT": self.subject, "ISSUER": self.issuer, "CIPHER": self.cipher}
-        return " ".join(f"{word} {quoted(text)}" for word, text in said.items() if text)
+        return " ".join(f"{word} {quote_sql_string(text)}" for word, text in said.items() if text)
 
 
-def quoted(text: str) -> str:
+def quote_sql_string(text: str) -> str:
     """Quote `text` as an SQL string literal."""
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 

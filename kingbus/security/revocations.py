@@ -13,7 +13,7 @@ from typing import Final, Self
 from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.security.authority import AUTHORITY_NAME, CLOCK_SKEW_MAX, SERIAL_SUFFIX_BITS
 from kingbus.security.certificate_files import RevocationList
-from kingbus.security.requirement import ConnectionTls, one_line
+from kingbus.security.requirement import ConnectionTls, format_x509_name
 
 CLOCK_TOLERANCE_SECONDS: Final = 3600
 """The margin for revocations that go by time instead of a serial prefix. The leader that issued a
@@ -47,7 +47,7 @@ class Revocations:
             },
         )
 
-    def next_issue(self, name: str) -> int:
+    def earliest_valid_issue_time(self, name: str) -> int:
         """Return the earliest issue time at which a certificate for `name` is valid, or 0 for
         any.
         """
@@ -55,7 +55,7 @@ class Revocations:
             return 0
         return self.times[name] + CLOCK_TOLERANCE_SECONDS + 1
 
-    def with_lists(self, lists: Iterable[RevocationList]) -> Self:
+    def with_revocation_lists(self, lists: Iterable[RevocationList]) -> Self:
         """Return a copy of these revocations with the revocation lists of other authorities."""
         return replace(self, lists=tuple(lists))
 
@@ -66,11 +66,13 @@ class Revocations:
         if client.issuer.startswith(f"/CN={AUTHORITY_NAME} ") and self._precedes_revocation(client):
             return True
         return any(
-            client.serial in each.serials and one_line(each.issuer) == client.issuer
+            client.serial in each.serials and format_x509_name(each.issuer) == client.issuer
             for each in self.lists
         )
 
     def _precedes_revocation(self, client: ConnectionTls) -> bool:
         if prefix := self.serial_prefixes.get(client.name):
             return client.serial >> SERIAL_SUFFIX_BITS != prefix
-        return client.valid_from + CLOCK_SKEW_MAX.total_seconds() < self.next_issue(client.name)
+        return client.valid_from + CLOCK_SKEW_MAX.total_seconds() < self.earliest_valid_issue_time(
+            client.name
+        )

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Self
 from kingbus.durable_files import replace_file
 from kingbus.errors import KingbusError
 from kingbus.inputs.text_files import TextFileError, read_text
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
 # Import protobuf and cryptography only when needed, because they load slowly and `Secret` needs
 # neither.
@@ -30,18 +30,18 @@ if TYPE_CHECKING:
     from kingbus.pb import command_pb2
 
 KEY_BYTES = 32
-KEYS_MAX = 50
+KEYS_PER_FILE_MAX = 50
 """The maximum number of keys in one file."""
 NONCE_BYTES = 12
 # This limit is generous, because MySQL accepts no password longer than a few hundred bytes.
-TEXT_BYTES_MAX = 4096
+SECRET_TEXT_BYTES_MAX = 4096
 FILE_BYTES_MAX = 4096
 
-SOURCE_PASSWORD = "source-password"
-QUERIES_PASSWORD = "queries-password"
-_CHECK_PURPOSE = "cluster-key-check"
-_HANDED_PURPOSE = "cluster-key"
-_CHECK_TEXT = "kingbus cluster key"
+SOURCE_PASSWORD_PURPOSE = "source-password"
+QUERIES_PASSWORD_PURPOSE = "queries-password"
+_KEY_CHECK_PURPOSE = "cluster-key-check"
+_NEXT_KEY_PURPOSE = "cluster-key"
+_KEY_CHECK_PLAINTEXT = "kingbus cluster key"
 
 
 class SecretError(KingbusError):
@@ -140,11 +140,13 @@ class ClusterSecret:
             text = read_text(path, FILE_BYTES_MAX)
             status = path.stat()
         except (TextFileError, OSError) as error:
-            raise SecretError(f"{what} file {_unreadable(path, error)}") from None
-        if not is_private(mode=status.st_mode, owner=status.st_uid, reader=os.geteuid()):
+            raise SecretError(f"{what} file {_unreadable_file_message(path, error)}") from None
+        if not has_private_permissions(
+            mode=status.st_mode, owner=status.st_uid, reader=os.geteuid()
+        ):
             raise SecretError(
                 f"{what} file {path} is readable by other users",
-                hint=f"chmod 600 {shell_word(path)}",
+                hint=f"chmod 600 {quote_shell_word(path)}",
             )
         try:
             first, *others = [bytes.fromhex(line) for line in text.split("\n") if line.strip()]
@@ -170,21 +172,23 @@ class ClusterSecret:
         if key_id == self.key_id:
             return self
         found = next((each for each in self.others if each.key_id == key_id), None)
-        return self.followed_by(found) if found is not None else None
+        return self.concatenate_layout(found) if found is not None else None
 
     def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
         """Return a copy that also knows `key`, for decryption only. The current key stays the
         same.
         """
-        return replace(self, others=(replace(key, others=()), *self.others)[: KEYS_MAX - 1])
+        return replace(
+            self, others=(replace(key, others=()), *self.others)[: KEYS_PER_FILE_MAX - 1]
+        )
 
-    def followed_by(self, key: ClusterSecret) -> ClusterSecret:
+    def concatenate_layout(self, key: ClusterSecret) -> ClusterSecret:
         """Return a secret with `key` as the current key, and all keys of this secret as
         `others`.
         """
         known = (replace(self, others=()), *self.others)
         others = tuple(each for each in known if each.key_id != key.key_id)
-        return replace(key, others=others[: KEYS_MAX - 1])
+        return replace(key, others=others[: KEYS_PER_FILE_MAX - 1])
 
     def store(self, path: Path) -> None:
         """Write the key and its others to `path`, mode 0600, atomically and synced.
@@ -206,8 +210,8 @@ class ClusterSecret:
         from kingbus.pb import command_pb2
 
         plain = text.encode()
-        if len(plain) > TEXT_BYTES_MAX:
-            raise SecretError(f"a secret text has at most {TEXT_BYTES_MAX} bytes")
+        if len(plain) > SECRET_TEXT_BYTES_MAX:
+            raise SecretError(f"a secret text has at most {SECRET_TEXT_BYTES_MAX} bytes")
         nonce = random_source.token_bytes(NONCE_BYTES)
         ciphertext = AESGCM(self.key).encrypt(nonce, plain, purpose.encode())
         return command_pb2.Sealed(key_id=self.key_id, nonce=nonce, ciphertext=ciphertext)
@@ -237,10 +241,12 @@ class ClusterSecret:
         from kingbus.pb import command_pb2
 
         return command_pb2.ClusterKey(
-            key_id=self.key_id, check=self.seal(_CHECK_TEXT, _CHECK_PURPOSE)
+            key_id=self.key_id, check=self.seal(_KEY_CHECK_PLAINTEXT, _KEY_CHECK_PURPOSE)
         )
 
-    def announce_after(self, former: ClusterSecret, *, handed: bool) -> command_pb2.ClusterKey:
+    def announce_as_replacement(
+        self, former: ClusterSecret, *, handed: bool
+    ) -> command_pb2.ClusterKey:
         """Build the announcement that this key replaces the key `former`.
 
         With `handed`, the announcement contains this key, encrypted with the former key, so that
@@ -249,7 +255,7 @@ class ClusterSecret:
         announced = self.announce()
         announced.former_id = former.key_id
         if handed:
-            announced.handed.CopyFrom(former.seal(self.key.hex(), _HANDED_PURPOSE))
+            announced.handed.CopyFrom(former.seal(self.key.hex(), _NEXT_KEY_PURPOSE))
         return announced
 
     def taken(self, announced: command_pb2.ClusterKey) -> ClusterSecret:
@@ -260,8 +266,8 @@ class ClusterSecret:
         """
         found = self.chosen(announced.key_id)
         if found is None and announced.HasField("handed"):
-            key = bytes.fromhex(self.open(announced.handed, _HANDED_PURPOSE))
-            found = self.followed_by(self.of(key))
+            key = bytes.fromhex(self.open(announced.handed, _NEXT_KEY_PURPOSE))
+            found = self.concatenate_layout(self.of(key))
         if found is None:
             raise WrongKeyError(
                 f"the cluster has key {announced.key_id}, this node has {', '.join(self.key_ids)}"
@@ -273,11 +279,11 @@ class ClusterSecret:
         """Raise WrongKeyError unless this is the cluster's key, by decrypting the test text that
         was published with the key's id.
         """
-        if self.open(announced.check, _CHECK_PURPOSE) != _CHECK_TEXT:
+        if self.open(announced.check, _KEY_CHECK_PURPOSE) != _KEY_CHECK_PLAINTEXT:
             raise WrongKeyError(f"cluster key {self.key_id} opens the announcement to another text")
 
 
-def is_private(*, mode: int, owner: int, reader: int) -> bool:
+def has_private_permissions(*, mode: int, owner: int, reader: int) -> bool:
     """Return whether a file's permissions are strict enough for a key.
 
     Only the owner may have access, except that a file of root may be readable by its group.
@@ -292,7 +298,7 @@ def read_secret_file(path: Path) -> Secret:
     try:
         first, _, rest = read_text(path, FILE_BYTES_MAX).partition("\n")
     except TextFileError as error:
-        raise SecretError(_unreadable(path, error)) from None
+        raise SecretError(_unreadable_file_message(path, error)) from None
     if not first.strip() and rest.strip():
         raise SecretError(f"{path} begins with an empty line, and only the first line is read")
     return Secret(first)
@@ -308,7 +314,7 @@ def read_token_file(path: Path) -> Secret:
     return Secret(token)
 
 
-def _unreadable(path: Path, error: Exception) -> str:
+def _unreadable_file_message(path: Path, error: Exception) -> str:
     """Return the message for an unreadable file.
 
     A value that does not look like a path is not shown, because it may be the secret itself.

@@ -17,34 +17,41 @@ import pymysql
 import pymysql.cursors
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.inputs.reasons import driver_message
+from kingbus.inputs.reasons import pymysql_error_text
 from kingbus.mysql.constants import DumpFlag
 from kingbus.mysql.errors import ProtocolError
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
-from kingbus.servers.privileges import UNRESTRICTED, Grants, Needs
+from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
+from kingbus.servers.privileges import UNRESTRICTED, Grants, PrivilegeNeeds
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.servers.session_settings import set_up_session
-from kingbus.servers.wire.commands import by_position, by_set
-from kingbus.servers.wire.driver import GuardedConnection, Parts, bare_context, set_tls
+from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
+from kingbus.servers.wire.driver import (
+    Parts,
+    PasswordGuardConnection,
+    create_bare_tls_context,
+    enable_connection_tls,
+)
 from kingbus.servers.wire.driver_errors import is_tls_too_old
 from kingbus.statements.statement import Table
 
 Row = dict[str, Any]
 
-_LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031))
+_CONNECTION_LOST_ERROR_CODES: Final = frozenset(
+    (0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031)
+)
 """The error numbers that mean a shutdown of the server or a lost connection."""
-_WITHOUT_GRANT_TABLES: Final = 1290
+_SKIP_GRANT_TABLES_ERROR_CODE: Final = 1290
 """The error that SHOW GRANTS returns under `--skip-grant-tables`, where everybody may do
 everything.
 """
-_OF_WORKERS: Final = (
+_LAST_WORKER_ERROR_QUERY: Final = (
     "SELECT last_error_number, last_error_message"
     " FROM performance_schema.replication_applier_status_by_worker"
     " WHERE channel_name = %s AND last_error_number <> 0"
@@ -54,18 +61,18 @@ _OP_LEGACY_SERVER_CONNECT: Final = 0x4
 """The OpenSSL option for servers without secure renegotiation. `ssl` has a name for it from Python
 3.12 on.
 """
-_ANY_BYTES: Final = "kingbus_utf8"
+_LENIENT_UTF8_CODEC_NAME: Final = "kingbus_utf8"
 """The name of a UTF-8 codec that escapes invalid bytes. A server may cut statements in the process
 list in the middle of a character.
 """
-_CODEC: Final = codecs.CodecInfo(
+_LENIENT_UTF8_CODEC: Final = codecs.CodecInfo(
     codecs.utf_8_encode,
     lambda data, _errors="": codecs.utf_8_decode(data, "backslashreplace", True),
 )
-codecs.register({_ANY_BYTES: _CODEC}.get)
+codecs.register({_LENIENT_UTF8_CODEC_NAME: _LENIENT_UTF8_CODEC}.get)
 
 
-def open_connection(
+def open_mysql_connection(
     address: Address | Path,
     *,
     user: str,
@@ -74,7 +81,7 @@ def open_connection(
     connect_seconds: float,
     read_seconds: float,
     write_seconds: float,
-    policy: LoginPolicy = ANY_SERVER,
+    policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
 ) -> "pymysql.Connection[Any]":
     """Connect and log in, with the TLS that `policy` requires. A path means a Unix socket. This
     call blocks.
@@ -91,7 +98,7 @@ def open_connection(
     )
 
     def log_in(context: ssl.SSLContext) -> "pymysql.Connection[Any]":
-        connection = GuardedConnection(
+        connection = PasswordGuardConnection(
             is_trusted=is_trusted,
             tls_mode=tls.mode,
             **place,
@@ -104,24 +111,25 @@ def open_connection(
             read_timeout=read_seconds,
             write_timeout=write_seconds,
             program_name="kingbus",
-            # Disable PyMySQL's own TLS setup, because `set_tls` configures TLS afterwards.
+            # Disable PyMySQL's own TLS setup, because `enable_connection_tls` configures TLS
+            # afterwards.
             ssl_disabled=True,
             defer_connect=True,
         )
-        set_tls(cast("Parts", connection), tls, context)
+        enable_connection_tls(cast("Parts", connection), tls, context)
         connection.connect()
-        connection.encoding = _ANY_BYTES
+        connection.encoding = _LENIENT_UTF8_CODEC_NAME
         return connection
 
     try:
         return log_in(policy.context())
     except pymysql.err.MySQLError as error:
-        policy.check_failure(str(address), error)
+        policy.raise_if_tls_refused(str(address), error)
         if not is_tls_too_old(error):
             raise
     # Retry with the old TLS of MySQL before 5.7.28. That is no loss of security, because a server
     # without any TLS is accepted too.
-    context = bare_context(tls)
+    context = create_bare_tls_context(tls)
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.options |= _OP_LEGACY_SERVER_CONNECT
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
@@ -146,7 +154,7 @@ class Client:
         after_login: Callable[[], None] = lambda: None,
         is_trusted: bool = True,
         reconnects: bool = True,
-        policy: LoginPolicy = ANY_SERVER,
+        policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
     ) -> None:
         """Store the connection settings without connecting.
 
@@ -224,7 +232,7 @@ class Client:
         replica.
         """
         rows = self.ask(self.dialect().status, seconds=seconds)
-        return [self._with_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
+        return [self._add_parallel_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
 
     def grants(self) -> Grants:
         """Read the logged-in user's privileges with SHOW GRANTS."""
@@ -232,14 +240,14 @@ class Client:
             # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
             lines = tuple(str(row[0]).split(" IDENTIFIED ")[0] for row in self.rows("SHOW GRANTS"))
         except ServerRefusedError as error:
-            if error.code != _WITHOUT_GRANT_TABLES:
+            if error.code != _SKIP_GRANT_TABLES_ERROR_CODE:
                 raise
             return UNRESTRICTED
         return Grants(lines=lines, account=str(self.rows("SELECT CURRENT_USER()")[0][0]))
 
     def require(
         self,
-        needs: Needs,
+        needs: PrivilegeNeeds,
         *,
         error: type[KingbusError] = KingbusError,
         tables: Collection[Table] = (),
@@ -259,13 +267,13 @@ class Client:
             is_super_read_only=any(value == "ON" for _, value in guard),
         )
 
-    def own_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
+    def stream_binlog_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
         """Yield the events of the server's binary log that are not in `skipped`, over a separate
         connection.
 
         MariaDB skips everything up to the GTID position that corresponds to the set.
         """
-        command = by_set(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
+        command = dump_by_gtid_set_command(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
         is_mariadb = self.dialect().is_mariadb
         connection = self._log_in()
         parts = cast("Parts", connection)
@@ -276,7 +284,9 @@ class Client:
             if is_mariadb:
                 state = f"@slave_connect_state = '{Position.of(skipped)}'"
                 connection.query(f"SET @mariadb_slave_capability = 4, {state}")
-                command = by_position("", FIRST_POSITION, server_id=0, flags=DumpFlag.NON_BLOCK)
+                command = by_position(
+                    "", FIRST_EVENT_POSITION, server_id=0, flags=DumpFlag.NON_BLOCK
+                )
             parts._execute_command(*command)  # noqa: SLF001
             while not (packet := parts._read_packet()).is_eof_packet():  # noqa: SLF001
                 yield packet.get_all_data()[1:]
@@ -284,7 +294,7 @@ class Client:
     def _log_in(self) -> "pymysql.Connection[Any]":
         self._policy.check_address(self.address)
         with _translate_errors(self.address):
-            connection = open_connection(
+            connection = open_mysql_connection(
                 Path(self.address) if self.address.startswith("/") else Address.parse(self.address),
                 user=self._user,
                 password=self._password,
@@ -308,14 +318,14 @@ class Client:
         cast("Parts", self._connection)._read_timeout = seconds or self._seconds  # noqa: SLF001
         return self._connection
 
-    def _with_worker_error(self, channel: ReplicaStatus, seconds: float) -> ReplicaStatus:
+    def _add_parallel_worker_error(self, channel: ReplicaStatus, seconds: float) -> ReplicaStatus:
         """Add the failed worker's error, which the replica status lacks if MySQL applies in
         parallel.
         """
         if not channel.apply_error or self.dialect().is_mariadb:
             return channel
         try:
-            failed = self.rows(_OF_WORKERS, (channel.name,), seconds=seconds)
+            failed = self.rows(_LAST_WORKER_ERROR_QUERY, (channel.name,), seconds=seconds)
         except ServerRefusedError:
             # Keep the coordinator's error if the workers' table cannot be read; that error at least
             # says where to look.
@@ -343,8 +353,8 @@ def _translate_errors(address: str) -> Iterator[None]:
         yield
     except pymysql.err.MySQLError as error:
         code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
-        text = driver_message(error)
-        if code not in _LOST:
+        text = pymysql_error_text(error)
+        if code not in _CONNECTION_LOST_ERROR_CODES:
             raise ServerRefusedError(f"{address}: {text} (error {code})", code) from error
         raise ServerLostError(f"{address}: {text or 'connection lost'}") from error
     except OSError as error:

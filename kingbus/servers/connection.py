@@ -21,7 +21,7 @@ import trio
 from pymysql.connections import Connection
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.mysql.compression import Algorithm
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import ProtocolError
@@ -35,31 +35,35 @@ from kingbus.servers.errors import (
     SourceUnfitError,
     SourceUnreachableError,
 )
-from kingbus.servers.questions import SPARE_IDLE_SECONDS, SourceQueries
+from kingbus.servers.questions import SPARE_WAIT_TIMEOUT_SECONDS, SourceQueries
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.server_info import (
-    ANSWER_SECONDS,
-    Replication,
+    DEFAULT_SOURCE_TIMEOUT_SECONDS,
+    ReplicationState,
     SourceInfo,
     SourcePoll,
     SourceSettings,
     SpareAccount,
 )
 from kingbus.servers.session_settings import set_up_session
-from kingbus.servers.survey import Survey, ask_survey
-from kingbus.servers.wire.commands import register_command
+from kingbus.servers.survey import SourceSurvey, read_source_survey
+from kingbus.servers.wire.commands import build_register_replica_body
 from kingbus.servers.wire.compressed_socket import CompressedSocket
 from kingbus.servers.wire.driver import (
-    ClientsConnection,
-    ClientTraits,
+    ClientProxyConnection,
+    ClientSessionOptions,
     CompressedConnection,
-    GuardedConnection,
     Parts,
-    set_tls,
+    PasswordGuardConnection,
+    enable_connection_tls,
 )
-from kingbus.servers.wire.driver_errors import first_cause, reason_of, with_mapped_errors
-from kingbus.servers.wire.tls import SourceContexts
-from kingbus.texts import sql_string
+from kingbus.servers.wire.driver_errors import (
+    call_translating_errors,
+    os_error_message,
+    underlying_os_error,
+)
+from kingbus.servers.wire.tls import SourceTlsContextCache
+from kingbus.texts import quote_sql_string
 
 CONNECT_SECONDS_MAX: Final = 9.0
 """The timeout for the TCP connection. It is shorter than the timeout of a source check, so that a
@@ -71,18 +75,18 @@ HEARTBEAT_SECONDS: Final = 1.0
 """The heartbeat period that is requested from the source. It is short, so that a frozen source is
 noticed within seconds.
 """
-SILENCE_SECONDS_MAX: Final = 30.0
+DUMP_SILENCE_SECONDS_MAX: Final = 30.0
 """How long a dump may be silent before the connection counts as lost. A longer `connect-timeout`
 applies instead, because a source sends nothing while it searches for the beginning of a dump.
 """
 
-_THREADS_MAX: Final = 1000
+_SOURCE_THREADS_MAX: Final = 1000
 """The limit for threads that wait for sources, of which each channel needs a few. They do not count
 against trio's default limit of 40, which other tasks need to look up host names.
 """
-_threads = trio.CapacityLimiter(_THREADS_MAX)
+_source_thread_limiter = trio.CapacityLimiter(_SOURCE_THREADS_MAX)
 
-_PRIVILEGE_CODES: Final = frozenset((1044, 1045, 1227))
+_MISSING_PRIVILEGE_ERROR_CODES: Final = frozenset((1044, 1045, 1227))
 """Errors by which servers of different versions refuse a user who may not replicate."""
 
 _T = TypeVar("_T")
@@ -96,7 +100,7 @@ class SourceConnection:
     ) -> None:
         self._connection = connection
         self._user = user
-        self._silence_max = max(seconds, SILENCE_SECONDS_MAX)
+        self._silence_max = max(seconds, DUMP_SILENCE_SECONDS_MAX)
         self._parts = cast("Parts", connection)
         self._questions = SourceQueries(connection, address)
         self._socket: socket.socket | CompressedSocket | None = None
@@ -119,9 +123,9 @@ class SourceConnection:
         tls: TlsOptions,
         is_trusted: bool = False,
         compression: str = "",
-        seconds: float = ANSWER_SECONDS,
-        contexts: SourceContexts | None = None,
-        traits: ClientTraits | None = None,
+        seconds: float = DEFAULT_SOURCE_TIMEOUT_SECONDS,
+        contexts: SourceTlsContextCache | None = None,
+        traits: ClientSessionOptions | None = None,
         port: int = 0,
     ) -> "SourceConnection":
         """Connect to a source and log in.
@@ -153,7 +157,8 @@ class SourceConnection:
             "read_timeout": seconds,
             "write_timeout": seconds,
             "program_name": "kingbus",
-            # Disable PyMySQL's own TLS setup, because `set_tls` configures TLS afterwards.
+            # Disable PyMySQL's own TLS setup, because `enable_connection_tls` configures TLS
+            # afterwards.
             "ssl_disabled": True,
             "is_trusted": is_trusted,
             "tls_mode": tls.mode,
@@ -161,17 +166,19 @@ class SourceConnection:
         }
         connection: Connection[Any]
         if traits is not None:
-            connection = ClientsConnection(traits, **options)
+            connection = ClientProxyConnection(traits, **options)
         elif compression:
             connection = CompressedConnection(Algorithm(compression), **options)
         else:
-            connection = GuardedConnection(**options)
+            connection = PasswordGuardConnection(**options)
         self = cls(connection, address, user, seconds)
         if is_encrypted:
             # Use a thread, because loading the system's CA certificates takes a tenth of a second.
-            context = await trio.to_thread.run_sync((contexts or SourceContexts()).context, tls)
-            set_tls(self._parts, tls, context)
-        opened = await _connect(target, min(seconds, CONNECT_SECONDS_MAX))
+            context = await trio.to_thread.run_sync(
+                (contexts or SourceTlsContextCache()).context, tls
+            )
+            enable_connection_tls(self._parts, tls, context)
+        opened = await _open_tcp_socket(target, min(seconds, CONNECT_SECONDS_MAX))
         opened.settimeout(seconds)
 
         def log_in() -> None:
@@ -183,7 +190,9 @@ class SourceConnection:
             # Duplicate the socket so that a cancellation can shut it down, because the TLS
             # handshake takes the descriptor away from `opened`.
             with opened.dup() as twin:
-                await _in_thread(twin, lambda: with_mapped_errors(address, log_in))
+                await _run_cancellable_in_thread(
+                    twin, lambda: call_translating_errors(address, log_in)
+                )
         except BaseException:
             self._parts._force_close()  # noqa: SLF001
             opened.close()
@@ -245,11 +254,11 @@ class SourceConnection:
         """Run a function with blocking queries on this connection, in a thread."""
         return await self._run(lambda: ask(self._questions))
 
-    async def is_over_limit(self) -> bool:
+    async def exceeds_max_connections(self) -> bool:
         """Return whether the source has more connections than `max_connections`, so that this one
         may be the extra connection that is reserved for administrators.
         """
-        return await self._run(self._questions.is_over_limit)
+        return await self._run(self._questions.exceeds_max_connections)
 
     async def extra_port(self) -> int:
         """Return MariaDB's `extra_port`, which bypasses the server's thread pool, or 0 if there is
@@ -264,7 +273,7 @@ class SourceConnection:
         """
         return await self._run(self._questions.lockout)
 
-    async def make_spare(self) -> SpareAccount:
+    async def prepare_as_spare(self) -> SpareAccount:
         """Prepare this connection to be kept open as a spare, for a time when the source accepts no
         new logins. From then on `ask` sends no statement that a commit waiting for semi-sync can
         block.
@@ -272,14 +281,14 @@ class SourceConnection:
         Call `ask` once before this method.
         """
         self.is_spare = True
-        return await self._run(self._questions.make_spare)
+        return await self._run(self._questions.prepare_as_spare)
 
     async def ping(self) -> bool:
         """Check that an idle spare connection still works by reading `read_only`, and return that
         value. The timeout is as long as the source keeps the idle connection open.
         """
         parts = self._parts
-        usual, parts._read_timeout = parts._read_timeout, SPARE_IDLE_SECONDS  # noqa: SLF001
+        usual, parts._read_timeout = parts._read_timeout, SPARE_WAIT_TIMEOUT_SECONDS  # noqa: SLF001
         try:
             return await self.is_read_only()
         finally:
@@ -289,24 +298,24 @@ class SourceConnection:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         return await self._run(self._questions.pulse)
 
-    async def replication(self, files: Sequence[str]) -> Replication:
+    async def replication(self, files: Sequence[str]) -> ReplicationState:
         """Find out whether the server replicates. `files` are binlog file names of its possible
         sources.
         """
         return await self._run(lambda: self._questions.replication(files))
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> SourceSurvey:
         """Read the source's binlog, durability and semi-sync settings and its replicas, for the
         report of `kingbus source check`.
         """
-        return await self._run(lambda: ask_survey(self._questions))
+        return await self._run(lambda: read_source_survey(self._questions))
 
-    async def newest_end(self) -> tuple[str, int]:
+    async def newest_binlog_end(self) -> tuple[str, int]:
         """Return the name and the size of the binlog file that the source is writing.
 
         This needs the privilege REPLICATION CLIENT.
         """
-        return await self._run(self._questions.newest_end)
+        return await self._run(self._questions.newest_binlog_end)
 
     async def reaches_position(self, file: str, position: int) -> bool:
         """Return whether the source's binary log reaches at least this file and position."""
@@ -327,27 +336,27 @@ class SourceConnection:
         """
         return await self._run(self._questions.request_semi_sync)
 
-    async def end_former_dump(self, server_id: int) -> None:
+    async def kill_previous_dump(self, server_id: int) -> None:
         """Kill the relay's previous binlog dump on MariaDB, which could otherwise block all logins.
         Call this before starting a semi-sync dump.
         """
-        await self._run(lambda: self._questions.end_former_dump(server_id))
+        await self._run(lambda: self._questions.kill_previous_dump(server_id))
 
     async def register(self, *, server_id: int, host: str, port: int) -> None:
         """Send COM_REGISTER_SLAVE. Raises SourcePrivilegeError if the user may not replicate."""
-        body = register_command(server_id=server_id, host=host, port=port)
+        body = build_register_replica_body(server_id=server_id, host=host, port=port)
 
         def register() -> None:
             self._parts._execute_command(Command.REGISTER_SLAVE, body)  # noqa: SLF001
             try:
                 self._parts._read_ok_packet()  # noqa: SLF001
             except pymysql.err.MySQLError as error:
-                if error.args[:1] and error.args[0] in _PRIVILEGE_CODES:
+                if error.args[:1] and error.args[0] in _MISSING_PRIVILEGE_ERROR_CODES:
                     raise SourcePrivilegeError(
                         f"{self.address}: user {self._user!r} lacks the privilege REPLICATION SLAVE"
                         f" (error {error.args[0]}: {error.args[-1]})",
                         hint="At the source: "
-                        f"GRANT REPLICATION SLAVE ON *.* TO {sql_string(self._user)}",
+                        f"GRANT REPLICATION SLAVE ON *.* TO {quote_sql_string(self._user)}",
                     ) from error
                 raise
 
@@ -399,7 +408,7 @@ class SourceConnection:
             self._poll = select.poll()
             self._poll.register(opened, select.POLLIN)
 
-    def read_now(self, room: memoryview) -> int | None:
+    def read_without_waiting(self, room: memoryview) -> int | None:
         """Read available data into `room` without waiting, and return the number of bytes.
 
         Returns None if nothing has arrived, and 0 if the source has closed the connection. A TLS
@@ -438,15 +447,15 @@ class SourceConnection:
         assert self._socket is not None, "the dump was started"
         return await idle_reads.wait_readable(self._socket.fileno(), read)
 
-    def has_more(self) -> bool:
-        """Return whether `read_now` may return more data, after a read that did not fill the
-        buffer.
+    def has_buffered_data(self) -> bool:
+        """Return whether `read_without_waiting` may return more data, after a read that did not
+        fill the buffer.
 
         This is much cheaper than the exception from a read that finds nothing.
         """
         return self._poll is None or bool(self._poll.poll(0))
 
-    def send_steady(self, data: bytes) -> int:
+    def send_without_waiting(self, data: bytes) -> int:
         """Send as much as the socket accepts without waiting, and return the number of bytes. Never
         raises.
 
@@ -472,7 +481,7 @@ class SourceConnection:
         if self._is_sending:
             raise SourceUnreachableError(f"{self.address}: an earlier packet is incomplete")
         self._is_sending = True
-        rest, deadline = memoryview(data), trio.current_time() + SILENCE_SECONDS_MAX
+        rest, deadline = memoryview(data), trio.current_time() + DUMP_SILENCE_SECONDS_MAX
         while rest:
             try:
                 rest = rest[self._socket.send(rest) :]
@@ -481,7 +490,7 @@ class SourceConnection:
                     await trio.lowlevel.wait_writable(self._socket)
                     continue
                 raise SourceUnreachableError(
-                    f"{self.address}: accepted no data for {SILENCE_SECONDS_MAX:.0f} s"
+                    f"{self.address}: accepted no data for {DUMP_SILENCE_SECONDS_MAX:.0f} s"
                 ) from None
             except OSError as error:
                 raise SourceUnreachableError(
@@ -503,10 +512,12 @@ class SourceConnection:
         opened = self._parts._sock  # noqa: SLF001
         if opened is None:
             raise SourceUnreachableError(f"{self.address}: connection lost")
-        return await _in_thread(opened, lambda: with_mapped_errors(self.address, call))
+        return await _run_cancellable_in_thread(
+            opened, lambda: call_translating_errors(self.address, call)
+        )
 
 
-async def _connect(target: Address, seconds: float) -> socket.socket:
+async def _open_tcp_socket(target: Address, seconds: float) -> socket.socket:
     """Open a TCP connection and return its socket. Raises SourceUnreachableError."""
     try:
         with trio.fail_after(seconds):
@@ -514,18 +525,20 @@ async def _connect(target: Address, seconds: float) -> socket.socket:
     except trio.TooSlowError:
         raise SourceUnreachableError(f"{target}: no connection within {seconds:.0f} s") from None
     except UnicodeError:
-        raise SourceUnreachableError(f"{target}: {IMPOSSIBLE_HOST}") from None
+        raise SourceUnreachableError(f"{target}: {INVALID_HOST_MESSAGE}") from None
     except OSError as error:
-        is_down = isinstance(first_cause(error), ConnectionRefusedError)
+        is_down = isinstance(underlying_os_error(error), ConnectionRefusedError)
         kind = SourceDownError if is_down else SourceUnreachableError
-        raise kind(f"{target}: {reason_of(error)}") from error
+        raise kind(f"{target}: {os_error_message(error)}") from error
     opened = socket.socket(fileno=stream.socket.detach())
     opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     return opened
 
 
-async def _in_thread(opened: socket.socket | CompressedSocket, call: Callable[[], _T]) -> _T:
+async def _run_cancellable_in_thread(
+    opened: socket.socket | CompressedSocket, call: Callable[[], _T]
+) -> _T:
     """Run a blocking socket call in a thread. A cancellation shuts the socket down and waits for
     the thread.
     """
@@ -550,7 +563,7 @@ async def _in_thread(opened: socket.socket | CompressedSocket, call: Callable[[]
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wake_when_cancelled)
-        await trio.to_thread.run_sync(run, limiter=_threads)
+        await trio.to_thread.run_sync(run, limiter=_source_thread_limiter)
         is_done = True
         nursery.cancel_scope.cancel()
     if failure:

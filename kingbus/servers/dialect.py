@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.mysql.versions import SOURCE_LISTS, version_of
-from kingbus.texts import sql_string
+from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
+from kingbus.texts import quote_sql_string
 
 HOST: Final = "<host>"
 USER: Final = "<user>"
@@ -15,15 +15,15 @@ PASSWORD: Final = "<password>"
 `HOST` and `USER` are used in the same way.
 """
 
-_CHANGE_SOURCE: Final = (8, 0, 23)
-_START_REPLICA: Final = (8, 0, 22)
-_REPLICA_VARIABLES: Final = (8, 0, 26)
-_RESET_BINARY_LOGS: Final = (8, 2)
-_CACHING_PASSWORDS: Final = (8, 0, 4)
-_CLONES: Final = (8, 0, 17)
-_PERSISTS: Final = (8,)
-_ASSUMED: Final = (8, 4, 0)
-_CHANNELS: Final = (5, 7)
+_CHANGE_SOURCE_SINCE_VERSION: Final = (8, 0, 23)
+_START_REPLICA_SINCE_VERSION: Final = (8, 0, 22)
+_REPLICA_VARIABLES_SINCE_VERSION: Final = (8, 0, 26)
+_RESET_BINARY_LOGS_SINCE_VERSION: Final = (8, 2)
+_CACHING_SHA2_SINCE_VERSION: Final = (8, 0, 4)
+_CLONE_PLUGIN_SINCE_VERSION: Final = (8, 0, 17)
+_SET_PERSIST_SINCE_VERSION: Final = (8,)
+_DEFAULT_SERVER_VERSION: Final = (8, 4, 0)
+_CHANNELS_SINCE_VERSION: Final = (5, 7)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,12 +36,15 @@ class Dialect:
     @classmethod
     def of(cls, flavor: str, version: str) -> "Dialect":
         """Create the dialect for a flavor and a version string such as `8.4.6-log`."""
-        return cls(flavor=flavor or MYSQL, version=version_of(version).numbers or _ASSUMED)
+        return cls(
+            flavor=flavor or MYSQL,
+            version=parse_server_version(version).numbers or _DEFAULT_SERVER_VERSION,
+        )
 
     @classmethod
     def of_server(cls, version: str) -> "Dialect":
         """Create the dialect from a server's version string alone, which also shows the flavor."""
-        return cls.of(version_of(version).flavor, version)
+        return cls.of(parse_server_version(version).flavor, version)
 
     @property
     def is_mariadb(self) -> bool:
@@ -50,23 +53,23 @@ class Dialect:
     @property
     def can_persist(self) -> bool:
         """Whether the server supports SET PERSIST."""
-        return not self.is_mariadb and self.version >= _PERSISTS
+        return not self.is_mariadb and self.version >= _SET_PERSIST_SINCE_VERSION
 
     @property
     def can_clone(self) -> bool:
         """Whether this server version ships the clone plugin."""
-        return not self.is_mariadb and self.version >= _CLONES
+        return not self.is_mariadb and self.version >= _CLONE_PLUGIN_SINCE_VERSION
 
     @property
-    def lasting_scope(self) -> str:
+    def most_persistent_set_scope(self) -> str:
         """The scope of SET that lasts longest on this server: PERSIST if available, or else
         GLOBAL.
         """
         return "PERSIST" if self.can_persist else "GLOBAL"
 
     @property
-    def _replica(self) -> str:
-        is_new = not self.is_mariadb and self.version >= _START_REPLICA
+    def _replica_keyword(self) -> str:
+        is_new = not self.is_mariadb and self.version >= _START_REPLICA_SINCE_VERSION
         return "REPLICA" if is_new else "SLAVE"
 
     @property
@@ -74,7 +77,7 @@ class Dialect:
         """Whether the server supports a managed source list for asynchronous connection
         failover.
         """
-        return not self.is_mariadb and self.version >= SOURCE_LISTS
+        return not self.is_mariadb and self.version >= MANAGED_SOURCE_LIST_VERSION
 
     def attach(
         self,
@@ -92,10 +95,10 @@ class Dialect:
         With `moves`, the replica connects to the next source in its list after losing a source.
         `tls` may be the settings of a channel, as in `ReplicaStatus.tls`.
         """
-        options = self.attach_options(host, port, user, password, tls=tls, moves=moves)
+        options = self.replication_source_options(host, port, user, password, tls=tls, moves=moves)
         return self.change_source(options)
 
-    def attach_options(
+    def replication_source_options(
         self,
         host: str,
         port: int,
@@ -123,8 +126,8 @@ class Dialect:
         if tls:
             options["SSL"] = "1"
         if isinstance(tls, Mapping):
-            options |= tls_options(tls)
-        if not self.is_mariadb and self.version >= _CACHING_PASSWORDS:
+            options |= tls_change_source_options(tls)
+        if not self.is_mariadb and self.version >= _CACHING_SHA2_SINCE_VERSION:
             options["GET_PUBLIC_KEY"] = "1"
         return options
 
@@ -133,7 +136,7 @@ class Dialect:
 
         The keys are the options' names without `SOURCE_` or `MASTER_`, and the values are SQL.
         """
-        word = self.source_word
+        word = self.source_option_prefix
         irregular = {
             "GET_PUBLIC_KEY": f"GET_{word}_PUBLIC_KEY",
             "NETWORK_NAMESPACE": "NETWORK_NAMESPACE",
@@ -145,7 +148,7 @@ class Dialect:
     @property
     def has_channels(self) -> bool:
         """Whether the server can replicate from several sources."""
-        return self.is_mariadb or self.version >= _CHANNELS
+        return self.is_mariadb or self.version >= _CHANNELS_SINCE_VERSION
 
     def for_channel(self, statement: str, name: str) -> str:
         """Adapt a statement from `attach` or `start` so that it applies to the named channel."""
@@ -154,7 +157,7 @@ class Dialect:
         verb = "CHANGE MASTER" if statement.startswith("CHANGE") else "START SLAVE"
         return f"{verb} {quoted(name)}{statement.removeprefix(verb)}"
 
-    def on_channel(self, verb: str, name: str, rest: str = "") -> str:
+    def statement_for_channel(self, verb: str, name: str, rest: str = "") -> str:
         """Build a statement for one channel from a verb such as `stop` and a `rest` such as
         `IO_THREAD`.
         """
@@ -164,14 +167,14 @@ class Dialect:
 
     def remove_delay_statements(self, name: str) -> list[str]:
         """Build the statements that remove a channel's replication delay."""
-        word = self.source_word
+        word = self.source_option_prefix
         verb = "CHANGE REPLICATION SOURCE" if word == "SOURCE" else "CHANGE MASTER"
         return [
             # On MySQL stop only the SQL thread, because CHANGE REPLICATION SOURCE deletes the relay
             # log if both replication threads are stopped.
-            self.on_channel(self.stop, name, "" if self.is_mariadb else "SQL_THREAD"),
-            self.on_channel(verb, name, f"TO {word}_DELAY = 0"),
-            self.on_channel(self.start, name),
+            self.statement_for_channel(self.stop, name, "" if self.is_mariadb else "SQL_THREAD"),
+            self.statement_for_channel(verb, name, f"TO {word}_DELAY = 0"),
+            self.statement_for_channel(self.start, name),
         ]
 
     @property
@@ -179,7 +182,7 @@ class Dialect:
         """The variable with the number of transactions that are applied in parallel."""
         if self.is_mariadb:
             return "slave_parallel_threads"
-        is_new = self.version >= _REPLICA_VARIABLES
+        is_new = self.version >= _REPLICA_VARIABLES_SINCE_VERSION
         return "replica_parallel_workers" if is_new else "slave_parallel_workers"
 
     @property
@@ -187,7 +190,7 @@ class Dialect:
         """Whether the server's variables and plugins are named source and replica, not master and
         slave.
         """
-        return not self.is_mariadb and self.version >= _REPLICA_VARIABLES
+        return not self.is_mariadb and self.version >= _REPLICA_VARIABLES_SINCE_VERSION
 
     @property
     def net_timeout(self) -> str:
@@ -196,11 +199,11 @@ class Dialect:
 
     @property
     def start(self) -> str:
-        return f"START {self._replica}"
+        return f"START {self._replica_keyword}"
 
     @property
     def stop(self) -> str:
-        return f"STOP {self._replica}"
+        return f"STOP {self._replica_keyword}"
 
     @property
     def reset(self) -> str:
@@ -208,38 +211,44 @@ class Dialect:
 
         The server then requests again the transactions that it had received but not applied.
         """
-        return f"RESET {self._replica}"
+        return f"RESET {self._replica_keyword}"
 
     @property
     def detach(self) -> str:
         """The statement that removes the server's replication configuration."""
-        return f"RESET {self._replica} ALL"
+        return f"RESET {self._replica_keyword} ALL"
 
     @property
     def forget(self) -> str:
         """The statement that deletes the binary log and the executed GTIDs."""
-        is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS
+        is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS_SINCE_VERSION
         return "RESET BINARY LOGS AND GTIDS" if is_new else "RESET MASTER"
 
     @property
     def status(self) -> str:
         """The statement that shows the replica status, for all channels."""
-        return "SHOW ALL SLAVES STATUS" if self.is_mariadb else f"SHOW {self._replica} STATUS"
+        return (
+            "SHOW ALL SLAVES STATUS" if self.is_mariadb else f"SHOW {self._replica_keyword} STATUS"
+        )
 
     @property
     def log_status(self) -> str:
         """The statement that shows the end of the binary log, and its filters."""
-        is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS
+        is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS_SINCE_VERSION
         return "SHOW BINARY LOG STATUS" if is_new else "SHOW MASTER STATUS"
 
     @property
-    def source_word(self) -> str:
+    def source_option_prefix(self) -> str:
         """The prefix of the options in CHANGE REPLICATION SOURCE on this server: SOURCE or
         MASTER.
         """
-        return "SOURCE" if not self.is_mariadb and self.version >= _CHANGE_SOURCE else "MASTER"
+        return (
+            "SOURCE"
+            if not self.is_mariadb and self.version >= _CHANGE_SOURCE_SINCE_VERSION
+            else "MASTER"
+        )
 
-    def leave_out(self, gtid: str) -> Sequence[str]:
+    def exclude_shadow_tables(self, gtid: str) -> Sequence[str]:
         """Build the statements that commit an empty transaction with this GTID, so that MySQL skips
         the real one.
         """
@@ -251,7 +260,7 @@ class Dialect:
         )
 
 
-def tls_options(tls: Mapping[str, str]) -> dict[str, str]:
+def tls_change_source_options(tls: Mapping[str, str]) -> dict[str, str]:
     """Convert TLS settings, as in `ReplicaStatus.tls`, to options of `Dialect.change_source`."""
     return {
         name: value if value in {"0", "1"} else quoted(value)
@@ -262,4 +271,4 @@ def tls_options(tls: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-quoted: Final = sql_string
+quoted: Final = quote_sql_string

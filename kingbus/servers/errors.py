@@ -6,9 +6,9 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 
-_DENIED: Final = frozenset((1044, 1142, 1143, 1227))
-TOO_MANY_CONNECTIONS: Final = 1040
-_UNSUPPORTED: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
+_ACCESS_DENIED_ERROR_CODES: Final = frozenset((1044, 1142, 1143, 1227))
+ER_TOO_MANY_CONNECTIONS: Final = 1040
+_UNSUPPORTED_FEATURE_ERROR_CODES: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 
 
 class ServerError(KingbusError):
@@ -21,19 +21,19 @@ class ServerError(KingbusError):
         self.code = code
 
     @property
-    def is_denied(self) -> bool:
+    def is_password_rejected(self) -> bool:
         """Whether the user lacks a privilege."""
-        return self.code in _DENIED
+        return self.code in _ACCESS_DENIED_ERROR_CODES
 
     @property
     def is_full(self) -> bool:
         """Whether the server has no connection left."""
-        return self.code == TOO_MANY_CONNECTIONS
+        return self.code == ER_TOO_MANY_CONNECTIONS
 
     @property
     def is_unsupported(self) -> bool:
         """Whether the server does not know a variable, table or statement of the request."""
-        return self.code in _UNSUPPORTED
+        return self.code in _UNSUPPORTED_FEATURE_ERROR_CODES
 
 
 class ServerLostError(ServerError):

@@ -5,25 +5,30 @@ provider's rules.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from kingbus.servers.server_info import EXPIRY_VARIABLES, kept_seconds
+from kingbus.servers.server_info import EXPIRY_VARIABLES, expiry_variables_seconds
 
-VARIABLES: Final = (*EXPIRY_VARIABLES, "aad_auth_only", "aurora_version", "basedir")
+BINLOG_RETENTION_VARIABLES: Final = (
+    *EXPIRY_VARIABLES,
+    "aad_auth_only",
+    "aurora_version",
+    "basedir",
+)
 """The server variables that the functions in this module read."""
 RDS_RETENTION_QUERY: Final = "CALL mysql.rds_show_configuration"
-PURGED_AT_ONCE: Final = -1
+NO_BINLOG_RETENTION: Final = -1
 """The retention value for a server that deletes closed files at once. The value 0 means that files
 stay.
 """
 
-_AURORA_SECONDS: Final = 86400
+_AURORA_RETENTION_SECONDS: Final = 86400
 """Without a configured retention, Aurora still keeps binlog files for about a day."""
-_RDS_DIRECTORY: Final = "/rdsdbbin/"
-_RDS_RETENTION: Final = "binlog retention hours"
+_RDS_BASEDIR_MARKER: Final = "/rdsdbbin/"
+_RDS_RETENTION_SETTING_NAME: Final = "binlog retention hours"
 
 
 def is_rds(variables: Mapping[str, str]) -> bool:
     """Return whether the server runs on Amazon RDS or Aurora."""
-    return _RDS_DIRECTORY in variables.get("basedir", "") or "aurora_version" in variables
+    return _RDS_BASEDIR_MARKER in variables.get("basedir", "") or "aurora_version" in variables
 
 
 def is_azure(version: str, variables: Mapping[str, str]) -> bool:
@@ -31,24 +36,30 @@ def is_azure(version: str, variables: Mapping[str, str]) -> bool:
     return "aad_auth_only" in variables or "-azure" in version
 
 
-def rds_hours(rows: Iterable[Sequence[Any]]) -> str | None:
+def parse_rds_retention_hours(rows: Iterable[Sequence[Any]]) -> str | None:
     """Extract Amazon RDS's `binlog retention hours` as text from the result of
     `RDS_RETENTION_QUERY`, or return None if the setting is absent.
     """
-    return next((str(row[1]) for row in rows if len(row) > 1 and row[0] == _RDS_RETENTION), None)
+    return next(
+        (str(row[1]) for row in rows if len(row) > 1 and row[0] == _RDS_RETENTION_SETTING_NAME),
+        None,
+    )
 
 
-def keeps_seconds(version: str, variables: Mapping[str, str], hours: str | None) -> int:
+def binlog_retention_seconds(version: str, variables: Mapping[str, str], hours: str | None) -> int:
     """Return for how many seconds the server keeps closed binlog files.
 
-    The result is `PURGED_AT_ONCE` if the server keeps nothing, and 0 if it keeps files until
-    somebody purges them or if that is unknown. `hours` is the result of `rds_hours`. RDS ignores
-    MySQL's expiry variables, and on Azure their value 0 means that nothing is kept.
+    The result is `NO_BINLOG_RETENTION` if the server keeps nothing, and 0 if it keeps files until
+    somebody purges them or if that is unknown. `hours` is the result of
+    `parse_rds_retention_hours`. RDS ignores MySQL's expiry variables, and on Azure their value 0
+    means that nothing is kept.
     """
     if hours is not None:
         if hours.isdecimal() and int(hours):
             return int(hours) * 3600
-        return _AURORA_SECONDS if "aurora_version" in variables else PURGED_AT_ONCE
+        return _AURORA_RETENTION_SECONDS if "aurora_version" in variables else NO_BINLOG_RETENTION
     if is_rds(variables):
         return 0
-    return kept_seconds(variables) or (PURGED_AT_ONCE if is_azure(version, variables) else 0)
+    return expiry_variables_seconds(variables) or (
+        NO_BINLOG_RETENTION if is_azure(version, variables) else 0
+    )

@@ -11,7 +11,7 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.servers import json_form
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Grants, Needs
+from kingbus.servers.privileges import Grants, PrivilegeNeeds
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SemiSync
 
@@ -104,7 +104,7 @@ class Facts:
         return not self.guards
 
     @property
-    def may_have_switched(self) -> bool:
+    def may_have_toggled_semi_sync(self) -> bool:
         """Whether semi-sync may have been switched since the server started. MySQL 5.7 does not
         show that.
         """
@@ -113,7 +113,7 @@ class Facts:
             not tells or self.semi_sync.variable("enabled") in self.set_by_hand
         )
 
-    def require(self, needs: Needs, *, error: type[KingbusError] = KingbusError) -> None:
+    def require(self, needs: PrivilegeNeeds, *, error: type[KingbusError] = KingbusError) -> None:
         """Raise `error` if the user lacks one of these privileges."""
         is_sealed = "super_read_only" in self.guards
         self.grants.check(
@@ -127,7 +127,7 @@ class Facts:
         """
         if not self.dialect.is_mariadb:
             return gtids.subtract(self.executed)
-        return GtidSet.parse(str(Position.of(gtids).beyond(Position.of(self.executed))))
+        return GtidSet.parse(str(Position.of(gtids).domains_ahead_of(Position.of(self.executed))))
 
     def to_json(self) -> dict[str, Any]:
         return dict(json_form.encoded(self))
@@ -135,5 +135,5 @@ class Facts:
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> "Facts":
         """Read the result of `to_json`, ignoring unknown fields. Raises ValueError."""
-        facts: Facts = json_form.decoded(cls, data)
+        facts: Facts = json_form.dataclass_from_json(cls, data)
         return facts

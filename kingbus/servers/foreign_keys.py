@@ -9,19 +9,20 @@ from typing import Final
 
 from kingbus.statements.statement import Table
 
-KEYS: Final = (
+FOREIGN_KEY_COLUMNS_QUERY: Final = (
     "SELECT constraint_schema, table_name, constraint_name, referenced_table_schema,"
     " referenced_table_name, ordinal_position, column_name, referenced_column_name"
     " FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL"
 )
-RULES: Final = (
+FOREIGN_KEY_RULES_QUERY: Final = (
     "SELECT constraint_schema, table_name, constraint_name, update_rule, delete_rule"
     " FROM information_schema.referential_constraints WHERE TRUE"
 )
-"""The query for the ON UPDATE and ON DELETE rules of all foreign keys. Like `KEYS`, it ends in a
-WHERE clause, so a caller may append further conditions with AND.
+"""The query for the ON UPDATE and ON DELETE rules of all foreign keys. Like
+`FOREIGN_KEY_COLUMNS_QUERY`, it ends in a WHERE clause, so a caller may append further conditions
+with AND.
 """
-HIDDEN: Final = "(hidden from this user)"
+HIDDEN_FOREIGN_KEY_RULE: Final = "(hidden from this user)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,10 +52,12 @@ class ForeignKey:
         return f"foreign key {self.name} from {self.child} to {self.parent}{acts}"
 
 
-def keys_of(
+def parse_foreign_keys(
     keys: Iterable[Iterable[object]], rules: Iterable[Iterable[object]]
 ) -> list[ForeignKey]:
-    """Build the foreign keys from the rows of `KEYS` and `RULES`, sorted by table and name."""
+    """Build the foreign keys from the rows of `FOREIGN_KEY_COLUMNS_QUERY` and
+    `FOREIGN_KEY_RULES_QUERY`, sorted by table and name.
+    """
     known = {
         row[:3]: ["" if rule in {"RESTRICT", "NO ACTION"} else rule for rule in row[3:]]
         for row in (tuple(map(str, each)) for each in rules)
@@ -64,7 +67,9 @@ def keys_of(
         parts.setdefault(tuple(names), []).append((int(place), own.lower(), other.lower()))
     found = []
     for (schema, table, name, *parent), pairs in sorted(parts.items()):
-        on_update, on_delete = known.get((schema, table, name), (HIDDEN, HIDDEN))
+        on_update, on_delete = known.get(
+            (schema, table, name), (HIDDEN_FOREIGN_KEY_RULE, HIDDEN_FOREIGN_KEY_RULE)
+        )
         _, columns, referenced = zip(*sorted(pairs), strict=True)
         found.append(
             ForeignKey(

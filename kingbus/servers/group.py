@@ -12,22 +12,22 @@ from typing import Final
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
-MEMBERS: Final = "replication_group"
-FOUND_BY: Final = "replication_group_found_by"
+GROUP_MEMBERS_KEY: Final = "replication_group"
+GROUP_FOUND_BY_KEY: Final = "replication_group_found_by"
 """The key under which the relay stores the source address that was configured when it discovered
 the replication group. The group's members may know that server by another address.
 """
-OUTSIDE: Final = "it takes writes outside of its replication group"
+OUTSIDE_GROUP_REASON: Final = "it takes writes outside of its replication group"
 PRIMARY: Final = "primary"
 SECONDARY: Final = "secondary"
-_TEXT_MAX: Final = 1000
+_MEMBER_LIST_CHARACTERS_MAX: Final = 1000
 
-_UP: Final = frozenset({"ONLINE", "RECOVERING"})
-_OUT: Final = frozenset({"ERROR", "UNREACHABLE"})
+_ACTIVE_MEMBER_STATES: Final = frozenset({"ONLINE", "RECOVERING"})
+_FAILED_MEMBER_STATES: Final = frozenset({"ERROR", "UNREACHABLE"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
+class ReplicationGroup:
     """A replication group as one of its members sees it."""
 
     members: tuple[str, ...]
@@ -53,16 +53,16 @@ class Group:
     """
 
 
-def group_of(
+def parse_replication_group(
     rows: Iterable[tuple[str, str, int, str]],
     server_uuid: str,
     *,
     read_only: bool,
     name: str,
     primaries: Collection[str] = (),
-) -> Group:
-    """Build a `Group` from the id, host, port and state of each member. Without a group it has no
-    members.
+) -> ReplicationGroup:
+    """Build a `ReplicationGroup` from the id, host, port and state of each member. Without a group
+    it has no members.
 
     `primaries` holds member ids in lower case, and `name` is the group name configured on the
     server. Group Replication makes a member read-only when it stops, but not a member that starts
@@ -73,23 +73,25 @@ def group_of(
     """
     found = [row for row in rows if row[3] != "OFFLINE"]
     if not found:
-        return Group(members=(), is_left=read_only, is_outside=bool(name) and not read_only)
+        return ReplicationGroup(
+            members=(), is_left=read_only, is_outside=bool(name) and not read_only
+        )
     problem = ""
     own = [state for uuid, _, _, state in found if uuid.lower() == server_uuid.lower()]
-    up = [row for row in found if row[3] in _UP]
-    if own and own[0] in _OUT:
+    up = [row for row in found if row[3] in _ACTIVE_MEMBER_STATES]
+    if own and own[0] in _FAILED_MEMBER_STATES:
         problem = f"it is {own[0]} in its replication group, and receives nothing more"
     elif 2 * len(up) <= len(found):
         problem = "it has lost the majority of its replication group, and receives nothing more"
     members = [str(Address(host=host, port=port)) for _, host, port, _ in up if host and port]
     if not primaries:
-        return Group(members=tuple(members), problem=problem)
+        return ReplicationGroup(members=tuple(members), problem=problem)
     online = {
         str(Address(host=host, port=port)): uuid.lower() in primaries
         for uuid, host, port, state in up
         if host and port and state == "ONLINE"
     }
-    return Group(
+    return ReplicationGroup(
         members=tuple(members),
         problem=problem,
         role=PRIMARY if server_uuid.lower() in primaries else SECONDARY,
@@ -98,7 +100,9 @@ def group_of(
     )
 
 
-def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: bool = True) -> str:
+def reason_to_leave_member(
+    group: ReplicationGroup | None, members: Sequence[str], *, is_present: bool = True
+) -> str:
     """Return why the relay should switch to another of the group's `members`, or "" to stay with
     this member.
 
@@ -112,14 +116,18 @@ def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: 
     others = len(members) - is_present
     if others > 0:
         if group.is_outside:
-            return OUTSIDE
+            return OUTSIDE_GROUP_REASON
         if group.is_left:
             return "it has left its replication group"
     return group.problem
 
 
-def with_group(
-    variables: Mapping[str, str], group: Group | None, known: Mapping[str, str], *, found_by: str
+def add_group_to_variables(
+    variables: Mapping[str, str],
+    group: ReplicationGroup | None,
+    known: Mapping[str, str],
+    *,
+    found_by: str,
 ) -> dict[str, str]:
     """Add the group's membership to a source's variables, for storing in the log.
 
@@ -127,36 +135,45 @@ def with_group(
     information. `found_by` is the first candidate's address, which is recorded for a new group.
     """
     if group is None or group.is_left:
-        kept = {MEMBERS, FOUND_BY} & set(known)
+        kept = {GROUP_MEMBERS_KEY, GROUP_FOUND_BY_KEY} & set(known)
         return {**variables, **{name: known[name] for name in kept}}
     if not group.members:
         return dict(variables)
     text = ""
     for member in sorted(group.members):
-        if len(text) + len(member) < _TEXT_MAX:
+        if len(text) + len(member) < _MEMBER_LIST_CHARACTERS_MAX:
             text += f",{member}" if text else member
-    return {**variables, MEMBERS: text, FOUND_BY: known.get(FOUND_BY) or found_by}
+    return {
+        **variables,
+        GROUP_MEMBERS_KEY: text,
+        GROUP_FOUND_BY_KEY: known.get(GROUP_FOUND_BY_KEY) or found_by,
+    }
 
 
-def members_of(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
+def known_group_members(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
     """Return the known members of the configured source's replication group."""
-    known = known_group(config, source)
-    return known[MEMBERS].split(",") if known else []
+    known = stored_replication_group(config, source)
+    return known[GROUP_MEMBERS_KEY].split(",") if known else []
 
 
-def known_group(config: SourceConfig, source: ReceiverSession | None) -> Mapping[str, str]:
+def stored_replication_group(
+    config: SourceConfig, source: ReceiverSession | None
+) -> Mapping[str, str]:
     """Return what the log has stored about the configured source's replication group.
 
     The stored group no longer applies once the first candidate is a server outside it, such as a
     replica of the relay that replaces the group.
     """
-    if source is None or MEMBERS not in source.variables:
+    if source is None or GROUP_MEMBERS_KEY not in source.variables:
         return {}
-    known = {name: source.variables[name] for name in (MEMBERS, FOUND_BY)}
-    is_of_it = config.addresses[0] in {known[FOUND_BY], *known[MEMBERS].split(",")}
+    known = {name: source.variables[name] for name in (GROUP_MEMBERS_KEY, GROUP_FOUND_BY_KEY)}
+    is_of_it = config.addresses[0] in {
+        known[GROUP_FOUND_BY_KEY],
+        *known[GROUP_MEMBERS_KEY].split(","),
+    }
     return known if is_of_it else {}
 
 
-def candidates_of(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
+def candidate_source_addresses(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
     """List the stored candidates, followed by the other members of their replication group."""
-    return list(dict.fromkeys([*config.addresses, *members_of(config, source)]))
+    return list(dict.fromkeys([*config.addresses, *known_group_members(config, source)]))

@@ -18,25 +18,27 @@ def encoded(value: object) -> Any:
     return value
 
 
-def decoded(kind: Any, value: object) -> Any:
+def dataclass_from_json(kind: Any, value: object) -> Any:
     """Convert a JSON value back to the annotated type `kind`, such as a dataclass or a GTID set.
     Raises ValueError if the value does not fit the type.
     """
     origin, parts = get_origin(kind), get_args(kind)
     if origin is UnionType:
-        return None if value is None else decoded(parts[0], value)
+        return None if value is None else dataclass_from_json(parts[0], value)
     if isinstance(value, dict) and origin is Mapping:
-        return {key: decoded(parts[1], each) for key, each in value.items()}
+        return {key: dataclass_from_json(parts[1], each) for key, each in value.items()}
     if isinstance(value, list) and origin in {tuple, Sequence, frozenset}:
         kinds = parts if origin is tuple and ... not in parts else [parts[0]] * len(value)
-        items = (decoded(*pair) for pair in zip(kinds, value, strict=True))
+        items = (dataclass_from_json(*pair) for pair in zip(kinds, value, strict=True))
         return frozenset(items) if origin is frozenset else tuple(items)
     try:
         if isinstance(value, str) and kind is GtidSet:
             return GtidSet.parse(value)
         if isinstance(value, dict):
             given = [each for each in fields(kind) if each.name in value]
-            return kind(**{each.name: decoded(each.type, value[each.name]) for each in given})
+            return kind(
+                **{each.name: dataclass_from_json(each.type, value[each.name]) for each in given}
+            )
     except (TypeError, MalformedGtidSetError) as error:
         raise ValueError(str(error)) from error
     if type(value) is not kind:

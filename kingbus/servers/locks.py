@@ -10,51 +10,55 @@ from kingbus.servers.client import Client
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerRefusedError
 
-_LOCK_WAIT_TIMEOUT: Final = 1205
-_LOCKED_FOR_BACKUP: Final = 3857
-_WAITS: Final = frozenset(
+_ER_LOCK_WAIT_TIMEOUT: Final = 1205
+_BACKUP_LOCK_ERROR_CODE: Final = 3857
+_LOCK_WAIT_THREAD_STATES: Final = frozenset(
     f"Waiting for {kind} lock"
     for kind in ("table metadata", "table level", "global read", "commit", "backup")
 )
-_STOP_NOTHING: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel'"
+_BACKUP_LOCK_PROBE_SQL: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel'"
 """The end of a STOP REPLICA statement that stops nothing, and only tests whether a session holds
 the backup lock. MySQL checks that lock before it looks for the channel.
 """
-_LOCK_NOTHING: Final = "1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
+_READ_LOCK_PROBE_SQL: Final = "1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
 """A SELECT that only tests the global read lock.
 
 On MariaDB this table is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks it too.
 """
 
 
-def blocking_lock(server: Client, dialect: Dialect) -> str:
+def find_backup_lock(server: Client, dialect: Dialect) -> str:
     """Return the name of a backup lock or global read lock that another session holds on the
     server. Return an empty string if there is none, or if the user may not test for it.
     """
     if dialect.is_mariadb:
-        probe = f"SET STATEMENT lock_wait_timeout = 1 FOR SELECT {_LOCK_NOTHING}"
-        is_locked = _error_of(server, probe) == _LOCK_WAIT_TIMEOUT
+        probe = f"SET STATEMENT lock_wait_timeout = 1 FOR SELECT {_READ_LOCK_PROBE_SQL}"
+        is_locked = _run_and_get_error_code(server, probe) == _ER_LOCK_WAIT_TIMEOUT
         return "FLUSH TABLES WITH READ LOCK or BACKUP STAGE" if is_locked else ""
-    stop = f"{dialect.stop} {_STOP_NOTHING}"
-    if dialect.version >= (8,) and _error_of(server, stop) == _LOCKED_FOR_BACKUP:
+    stop = f"{dialect.stop} {_BACKUP_LOCK_PROBE_SQL}"
+    if dialect.version >= (8,) and _run_and_get_error_code(server, stop) == _BACKUP_LOCK_ERROR_CODE:
         return "LOCK INSTANCE FOR BACKUP"
     server.ask("SET @lock_wait = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1")
-    is_locked = _error_of(server, f"SELECT {_LOCK_NOTHING}") == _LOCK_WAIT_TIMEOUT
+    is_locked = (
+        _run_and_get_error_code(server, f"SELECT {_READ_LOCK_PROBE_SQL}") == _ER_LOCK_WAIT_TIMEOUT
+    )
     server.ask("SET SESSION lock_wait_timeout = @lock_wait")
     return "FLUSH TABLES WITH READ LOCK" if is_locked else ""
 
 
-def blocks_applier(server: Client, *, seconds: int = 2) -> bool:
+def is_applier_waiting_for_lock(server: Client, *, seconds: int = 2) -> bool:
     """Return whether a replication thread is waiting for a lock and is at least `seconds`
     behind.
     """
     return any(
-        row["User"] == "system user" and row["State"] in _WAITS and (row["Time"] or 0) >= seconds
+        row["User"] == "system user"
+        and row["State"] in _LOCK_WAIT_THREAD_STATES
+        and (row["Time"] or 0) >= seconds
         for row in server.ask("SHOW PROCESSLIST")
     )
 
 
-def _error_of(server: Client, statement: str) -> int:
+def _run_and_get_error_code(server: Client, statement: str) -> int:
     try:
         server.ask(statement)
     except ServerRefusedError as error:

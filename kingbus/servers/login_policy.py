@@ -12,11 +12,11 @@ from typing import Final
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import CertificateError, read_authorities
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.wire.driver import bare_context
+from kingbus.servers.wire.driver import create_bare_tls_context
 
-_NO_TLS: Final = 2026
+_CR_SSL_CONNECTION_ERROR: Final = 2026
 """PyMySQL's error for a server that does not offer TLS."""
-_HINT: Final = (
+_TARGET_TLS_HINT: Final = (
     "Check the server's certificate, and --target-tls and --target-tls-ca (or KINGBUS_TARGET_TLS "
     "and KINGBUS_TARGET_TLS_CA)."
 )
@@ -60,16 +60,16 @@ class LoginPolicy:
         """Build the TLS context for one login. The CA file is read each time, so that a guard
         notices a new file.
         """
-        context = bare_context(self.tls)
+        context = create_bare_tls_context(self.tls)
         if self.ca is not None:
             try:
                 read_authorities(self.ca).load_into(context)
             except CertificateError as error:
                 message = f"no certificate can be verified: {error}"
-                raise CertificateRefusedError(message, hint=_HINT) from None
+                raise CertificateRefusedError(message, hint=_TARGET_TLS_HINT) from None
         return context
 
-    def check_failure(self, address: str, error: Exception) -> None:
+    def raise_if_tls_refused(self, address: str, error: Exception) -> None:
         """Raise CertificateRefusedError if PyMySQL's error is due to this policy.
 
         PyMySQL reports a failed handshake like a dead server, but such a server may take writes.
@@ -81,15 +81,15 @@ class LoginPolicy:
             why = f"its certificate is not trusted ({cause.verify_message.rstrip('.')})"
         elif isinstance(cause, ssl.SSLError):
             why = f"the TLS handshake has failed ({cause.reason or cause})"
-        elif error.args[:1] == (_NO_TLS,):
+        elif error.args[:1] == (_CR_SSL_CONNECTION_ERROR,):
             why = "it does not offer TLS"
         else:
             return
         message = f"{address} was not sent the password, because {why}"
-        raise CertificateRefusedError(message, hint=_HINT) from error
+        raise CertificateRefusedError(message, hint=_TARGET_TLS_HINT) from error
 
 
-ANY_SERVER: Final = LoginPolicy()
+PERMISSIVE_LOGIN_POLICY: Final = LoginPolicy()
 """The policy that logs in at any address, uses TLS if the server offers it, and verifies no
 certificate.
 """

@@ -13,36 +13,41 @@ from kingbus.servers import locks, sighting
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
-from kingbus.servers.privileges import SEE_FILTERS, SEE_GROUP, SEE_REPLICATION, Grants
-from kingbus.servers.reader import LOGS_APPLIED
-from kingbus.servers.semi_sync import MARKER_VALUE, OFF_BY_HAND, SemiSync
+from kingbus.servers.privileges import (
+    BINLOG_STATUS_PRIVILEGES,
+    GROUP_MEMBERS_PRIVILEGES,
+    SEE_REPLICATION,
+    Grants,
+)
+from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
+from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, DISABLED_BY_OPERATOR_BIT, SemiSync
 from kingbus.servers.server import Server
 from kingbus.servers.survey import binlog_filters
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 
-_MEMBERS: Final = "performance_schema.replication_group_members"
-_LOADS: Final = (
+_GROUP_MEMBERS_TABLE: Final = "performance_schema.replication_group_members"
+_DUMP_LOAD_SESSIONS_QUERY: Final = (
     "SELECT 1 FROM performance_schema.user_variables_by_thread AS own {}"
     " WHERE own.variable_name = 'OLD_UNIQUE_CHECKS' LIMIT 1"
 )
 """The query that finds sessions which are loading a dump, by a user variable that mysqldump sets in
 its first lines.
 """
-_UNFINISHED: Final = (
+_UNFINISHED_LOAD_JOIN: Final = (
     "JOIN performance_schema.variables_by_thread AS now ON now.thread_id = own.thread_id"
     " AND now.variable_name = 'unique_checks' AND now.variable_value = 'OFF'"
 )
-_ACTIVE: Final = (
+_ACTIVE_SESSION_JOIN: Final = (
     "JOIN performance_schema.threads AS now ON now.thread_id = own.thread_id"
     " AND (processlist_command <> 'Sleep' OR processlist_time < 300)"
 )
-_READ_ONLY: Final = ("read_only", "super_read_only")
-_VARIABLES: Final = (
-    *LOGS_APPLIED,
+_PERSISTABLE_READ_ONLY_VARIABLES: Final = ("read_only", "super_read_only")
+_SERVER_STATE_VARIABLES: Final = (
+    *LOG_REPLICA_UPDATES_NAMES,
     *READ_ONLY_VARIABLES,
     *("version", "server_id", "server_uuid", "master_info_repository", "relay_log_info_repository"),
     *("group_replication_group_name", "wsrep_on", "event_scheduler"),
-    *sighting.VARIABLES,
+    *sighting.ROW_LOSS_VARIABLES,
 )
 
 
@@ -53,7 +58,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     With `is_brief`, the privileges and everything that needs a privilege are skipped, because on
     MariaDB a GRANT that waits for semi-sync blocks SHOW GRANTS.
     """
-    values = server.variables(_VARIABLES)
+    values = server.variables(_SERVER_STATE_VARIABLES)
     version, server_id = values["version"], int(values["server_id"])
     dialect = Dialect.of_server(version)
     if server.known_grants is None and not is_brief:
@@ -65,8 +70,11 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
     # Skip the replica status if the privilege for it is missing, instead of failing, so that the
     # caller can later name all missing privileges at once.
-    sees_links = grants.meet(SEE_REPLICATION, dialect)
-    semi_sync, persisted = server.semi_sync(), _persisted(server) if dialect.can_persist else {}
+    sees_links = grants.satisfies_needs(SEE_REPLICATION, dialect)
+    semi_sync, persisted = (
+        server.semi_sync(),
+        _read_persisted_variables(server) if dialect.can_persist else {},
+    )
     if values["read_only"] == "OFF":
         # Ignore `super_read_only` while `read_only` is OFF, because it already shows as ON while
         # the SET statement is still waiting for commits.
@@ -74,61 +82,74 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     # Note whether commits are waiting for semi-sync. They hold the binary log's lock, so reading
     # the log's status would block.
     is_stuck = semi_sync is not None and semi_sync.waiting
-    sees_filters = grants.meet(SEE_FILTERS, dialect)
+    sees_filters = grants.satisfies_needs(BINLOG_STATUS_PRIVILEGES, dialect)
     if server.known_filters is None and sees_filters and not is_stuck:
         server.known_filters = binlog_filters(server.ask(dialect.log_status))
     may_be_member = bool(values.get("group_replication_group_name")) and not is_brief
-    executed, purged = _gtids(server, dialect)
+    executed, purged = _read_executed_and_purged(server, dialect)
     links = tuple(server.replica_status()) if sees_links else ()
     is_standby = bool(links or values["read_only"] != "OFF") and not (is_brief or is_stuck)
-    is_loading = not (is_brief or is_stuck) and _is_loading(server)
+    is_loading = not (is_brief or is_stuck) and _is_loading_dump(server)
     return Facts(
         address=server.address,
         dialect=dialect,
-        uuid=identity_of(values.get("server_uuid", ""), server_id),
+        uuid=derive_server_identity(values.get("server_uuid", ""), server_id),
         server_id=server_id,
         executed=executed,
         purged=purged,
         guards=frozenset(n for n in READ_ONLY_VARIABLES if values.get(n, "OFF") != "OFF"),
-        persisted=frozenset(name for name in _READ_ONLY if persisted.get(name) == "ON"),
+        persisted=frozenset(
+            name for name in _PERSISTABLE_READ_ONLY_VARIABLES if persisted.get(name) == "ON"
+        ),
         persisted_guard=persisted.get("super_read_only", ""),
         runs_events=values.get("event_scheduler") == "ON",
-        filters=sighting.filters_in(values),
+        filters=sighting.list_replication_filters(values),
         binlog_filters=server.known_filters,
         semi_sync=semi_sync,
-        persisted_semi_sync=_own_variables(semi_sync, persisted),
+        persisted_semi_sync=_persisted_semi_sync_variables(semi_sync, persisted),
         configures_semi_sync=dialect.can_persist
         and _config_enables_semi_sync(server, semi_sync, persisted),
         links=links,
         has_one_channel="FILE"
         in {values.get("master_info_repository"), values.get("relay_log_info_repository")},
-        is_in_group=values.get("wsrep_on") == "ON" or (may_be_member and _is_member(server)),
-        unlogged=next((name for name in LOGS_APPLIED if values.get(name) == "OFF"), ""),
+        is_in_group=values.get("wsrep_on") == "ON"
+        or (may_be_member and _is_replication_group_member(server)),
+        unlogged=next(
+            (name for name in LOG_REPLICA_UPDATES_NAMES if values.get(name) == "OFF"), ""
+        ),
         grants=grants,
         version=version,
         started=server.started(),
-        skips=sighting.skips_in(values),
-        lax_flushing=sighting.lax_flushing_in(values),
-        backup_lock=locks.blocking_lock(server, dialect) if is_standby else "",
-        is_applier_blocked=any(link.has_backlog for link in links) and locks.blocks_applier(server),
+        skips=sighting.list_applier_skip_settings(values),
+        lax_flushing=sighting.list_non_durable_settings(values),
+        backup_lock=locks.find_backup_lock(server, dialect) if is_standby else "",
+        is_applier_blocked=any(link.has_backlog for link in links)
+        and locks.is_applier_waiting_for_lock(server),
         loading="a session is loading a dump" if is_loading else "",
-        set_by_hand=frozenset() if is_brief else _set_by_hand(server, dialect, semi_sync),
+        set_by_hand=frozenset()
+        if is_brief
+        else _variables_set_at_runtime(server, dialect, semi_sync),
         is_full=server.is_full(),
     )
 
 
-def _is_loading(server: Server) -> bool:
+def _is_loading_dump(server: Server) -> bool:
     """Return whether a session is loading a dump. MariaDB does not show whether the load has
     finished.
     """
     # First look for mysqldump's variable alone, because that query is much cheaper than the joins
     # below.
-    if not server.first_allowed(_LOADS.format("")):
+    if not server.run_first_accepted_statement(_DUMP_LOAD_SESSIONS_QUERY.format("")):
         return False
-    return bool(server.first_allowed(_LOADS.format(_UNFINISHED), _LOADS.format(_ACTIVE)))
+    return bool(
+        server.run_first_accepted_statement(
+            _DUMP_LOAD_SESSIONS_QUERY.format(_UNFINISHED_LOAD_JOIN),
+            _DUMP_LOAD_SESSIONS_QUERY.format(_ACTIVE_SESSION_JOIN),
+        )
+    )
 
 
-def _gtids(server: Server, dialect: Dialect) -> tuple[GtidSet, GtidSet]:
+def _read_executed_and_purged(server: Server, dialect: Dialect) -> tuple[GtidSet, GtidSet]:
     """Read the server's executed and purged GTID sets."""
     if not dialect.is_mariadb:
         purged, executed = server.rows("SELECT @@GLOBAL.gtid_purged, @@GLOBAL.gtid_executed")[0]
@@ -140,7 +161,9 @@ def _gtids(server: Server, dialect: Dialect) -> tuple[GtidSet, GtidSet]:
     return executed, executed.subtract(GtidSet.parse(state))
 
 
-def _set_by_hand(server: Server, dialect: Dialect, semi_sync: SemiSync | None) -> frozenset[str]:
+def _variables_set_at_runtime(
+    server: Server, dialect: Dialect, semi_sync: SemiSync | None
+) -> frozenset[str]:
     switch = semi_sync.variable("enabled") if semi_sync else ""
     if dialect.is_mariadb:
         rows = "information_schema.system_variables WHERE global_value_origin = 'SQL'"
@@ -148,12 +171,12 @@ def _set_by_hand(server: Server, dialect: Dialect, semi_sync: SemiSync | None) -
         rows = "performance_schema.variables_info WHERE variable_source = 'DYNAMIC'"
     else:
         marker = server.rows(f"SELECT @@GLOBAL.{semi_sync.marker}")[0][0] if semi_sync else 0
-        return frozenset([switch] if int(marker) & OFF_BY_HAND else [])
+        return frozenset([switch] if int(marker) & DISABLED_BY_OPERATOR_BIT else [])
     query = f"SELECT LOWER(variable_name) FROM {rows}"  # noqa: S608
     return frozenset(name for (name,) in server.rows(query)) & {*READ_ONLY_VARIABLES, switch}
 
 
-def _persisted(server: Server) -> dict[str, str]:
+def _read_persisted_variables(server: Server) -> dict[str, str]:
     rows = server.rows(
         "SELECT variable_name, variable_value FROM performance_schema.persisted_variables"
     )
@@ -166,8 +189,13 @@ def _config_enables_semi_sync(
     if semi_sync is None:
         return False
     enabled = semi_sync.variable("enabled")
-    if enabled in persisted or semi_sync.marker in _own_variables(semi_sync, persisted):
-        return persisted.get(enabled) == "OFF" or persisted.get(semi_sync.marker) == MARKER_VALUE
+    if enabled in persisted or semi_sync.marker in _persisted_semi_sync_variables(
+        semi_sync, persisted
+    ):
+        return (
+            persisted.get(enabled) == "OFF"
+            or persisted.get(semi_sync.marker) == DEFAULT_TRACE_LEVEL
+        )
     query = (
         "SELECT 1 FROM performance_schema.variables_info WHERE variable_name = %s"
         " AND variable_source NOT IN ('DYNAMIC', 'PERSISTED')"
@@ -175,22 +203,24 @@ def _config_enables_semi_sync(
     return semi_sync.is_enabled and bool(server.rows(query, (enabled,)))
 
 
-def _is_member(server: Server) -> bool:
+def _is_replication_group_member(server: Server) -> bool:
     """Return whether the server is a member of a replication group.
 
     Raises KingbusError if the user may not see the group's members.
     """
     try:
-        rows = server.ask(f"SELECT member_state AS state FROM {_MEMBERS}")  # noqa: S608
+        rows = server.ask(f"SELECT member_state AS state FROM {_GROUP_MEMBERS_TABLE}")  # noqa: S608
     except ServerRefusedError as error:
-        if error.is_denied:
-            server.require(SEE_GROUP)
+        if error.is_password_rejected:
+            server.require(GROUP_MEMBERS_PRIVILEGES)
         raise
     return any(row["state"] in {"ONLINE", "RECOVERING"} for row in rows)
 
 
-def _own_variables(semi_sync: SemiSync | None, persisted: Mapping[str, str]) -> frozenset[str]:
+def _persisted_semi_sync_variables(
+    semi_sync: SemiSync | None, persisted: Mapping[str, str]
+) -> frozenset[str]:
     if semi_sync is None:
         return frozenset()
-    marker = [semi_sync.marker] if persisted.get(semi_sync.marker) == MARKER_VALUE else []
+    marker = [semi_sync.marker] if persisted.get(semi_sync.marker) == DEFAULT_TRACE_LEVEL else []
     return frozenset(persisted.keys() & {*map(semi_sync.variable, semi_sync.settings), *marker})

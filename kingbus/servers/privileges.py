@@ -14,17 +14,19 @@ from typing import Final, TypeAlias
 from kingbus.errors import KingbusError
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.statements.statement import Table
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
-ALL: Final = "ALL PRIVILEGES"
-EVERYWHERE: Final = Table("", "")
+ALL_PRIVILEGES: Final = "ALL PRIVILEGES"
+GLOBAL_PRIVILEGE_LEVEL: Final = Table("", "")
 """The privilege level `*.*`. A `Table` with a schema but no table name stands for the whole
 schema.
 """
 
-_NAME: Final = r"\*|`(?:[^`]|``)+`|[\w$]+"
-_GRANT: Final = re.compile(rf"(GRANT|REVOKE) (.+?) ON ({_NAME})\.({_NAME}) ")
-_OF_SCHEMAS: Final = frozenset(
+_GRANT_OBJECT_NAME_REGEX: Final = r"\*|`(?:[^`]|``)+`|[\w$]+"
+_GRANT_LINE_PATTERN: Final = re.compile(
+    rf"(GRANT|REVOKE) (.+?) ON ({_GRANT_OBJECT_NAME_REGEX})\.({_GRANT_OBJECT_NAME_REGEX}) "
+)
+_PARTIALLY_REVOCABLE_PRIVILEGES: Final = frozenset(
     ("SELECT", "INSERT", "UPDATE", "DELETE", "EVENT", "TRIGGER", "CREATE TEMPORARY TABLES")
 )
 """The privileges, among those that kingbus needs, that a partial revoke can take away."""
@@ -51,7 +53,7 @@ _MARIADB_PARTS_OF_SUPER: Final = frozenset(
         "SET USER",
     )
 )
-_MYSQL_INTRODUCED: Final = {
+_MYSQL_PRIVILEGE_SINCE_VERSION: Final = {
     "XA_RECOVER_ADMIN": (8,),
     "BACKUP_ADMIN": (8,),
     "CLONE_ADMIN": (8, 0, 17),
@@ -76,13 +78,17 @@ class PrivilegeNeed:
     both: tuple[str, ...] = ()
     mysql: tuple[str, ...] = ()
     mariadb: tuple[str, ...] = ()
-    on: Table | None = EVERYWHERE
+    on: Table | None = GLOBAL_PRIVILEGE_LEVEL
     on_schemas: bool = False
 
     def names(self, dialect: Dialect) -> list[str]:
         """List the privileges as this server calls them."""
         names = (*(self.mariadb if dialect.is_mariadb else self.mysql), *self.both)
-        return list(dict.fromkeys(filter(None, (_name_at(dialect, name) for name in names))))
+        return list(
+            dict.fromkeys(
+                filter(None, (_privilege_name_for_version(dialect, name) for name in names))
+            )
+        )
 
     def places(self, tables: Collection[Table]) -> list[Table]:
         if self.on is not None:
@@ -90,30 +96,30 @@ class PrivilegeNeed:
         return [Table(table.schema, "") if self.on_schemas else table for table in tables]
 
 
-Needs: TypeAlias = tuple[PrivilegeNeed, ...]
+PrivilegeNeeds: TypeAlias = tuple[PrivilegeNeed, ...]
 
-SEE_REPLICATION: Final[Needs] = (
+SEE_REPLICATION: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="read the replica status",
         mysql=("REPLICATION CLIENT",),
         mariadb=("SLAVE MONITOR",),
     ),
 )
-SEE_FILTERS: Final[Needs] = (
+BINLOG_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="see the filters of the binary log",
         mysql=("REPLICATION CLIENT",),
         mariadb=("BINLOG MONITOR",),
     ),
 )
-SEE_GROUP: Final[Needs] = (
+GROUP_MEMBERS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="see whether a server that is set up for Group Replication is a member",
         mysql=("SELECT",),
         on=Table("performance_schema", "replication_group_members"),
     ),
 )
-EXPLAIN_WORKERS: Final[Needs] = (
+WORKER_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="see why a parallel worker has stopped",
         mysql=("SELECT",),
@@ -123,7 +129,7 @@ EXPLAIN_WORKERS: Final[Needs] = (
 """The privilege to read the errors of parallel replication workers. It is optional and never
 checked, because without it the replica status still has the error's number.
 """
-CONTROL_REPLICATION: Final[Needs] = (
+REPLICATION_ADMIN_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="set up and remove replication",
         mysql=("REPLICATION_SLAVE_ADMIN",),
@@ -131,19 +137,24 @@ CONTROL_REPLICATION: Final[Needs] = (
         both=("RELOAD",),
     ),
 )
-SET_VARIABLES: Final = PrivilegeNeed(
+SET_VARIABLES_PRIVILEGE: Final = PrivilegeNeed(
     purpose="set read-only and semi-sync",
     mysql=("SYSTEM_VARIABLES_ADMIN",),
     # MariaDB also needs SUPER, in order to set `tx_read_only`.
     mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),
 )
-PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, *SEE_FILTERS)
+PROMOTE: Final[PrivilegeNeeds] = (
+    *SEE_REPLICATION,
+    *REPLICATION_ADMIN_PRIVILEGES,
+    SET_VARIABLES_PRIVILEGE,
+    *BINLOG_STATUS_PRIVILEGES,
+)
 """The privileges that a promotion needs on the candidate."""
-_INSTALLING: Final = "install the semi-sync plugin"
-INSTALL_PLUGIN: Final[Needs] = (
-    PrivilegeNeed(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
+_INSTALL_PLUGIN_PURPOSE: Final = "install the semi-sync plugin"
+INSTALL_PLUGIN: Final[PrivilegeNeeds] = (
+    PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("INSERT",), on=Table("mysql", "plugin")),
     # Installing the plugin needs CONNECTION_ADMIN too, because `read_only` is on at that time.
-    PrivilegeNeed(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),
+    PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("CONNECTION_ADMIN",)),
 )
 """The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built
 in.
@@ -160,36 +171,43 @@ class Grants:
     lines: Sequence[str] = ()
     account: str = ""
 
-    def allow(self, privilege: str, place: Table = EVERYWHERE) -> bool:
+    def allow(self, privilege: str, place: Table = GLOBAL_PRIVILEGE_LEVEL) -> bool:
         """Return whether exactly this privilege, or ALL, is granted on the whole table, schema or
         `*.*`.
 
         A partial revoke removes a schema from the grant on `*.*`, but from no other grant.
         """
-        granted, revoked = self._places("GRANT", privilege), self._places("REVOKE", privilege)
-        if place != EVERYWHERE:
+        granted, revoked = (
+            self._levels_with_privilege("GRANT", privilege),
+            self._levels_with_privilege("REVOKE", privilege),
+        )
+        if place != GLOBAL_PRIVILEGE_LEVEL:
             is_revoked = Table(place.schema, "") in revoked
         # For a privilege on `*.*`, ignore partial revokes on system schemas, because managed
         # servers withhold those from everybody.
         else:
             schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
-            is_revoked = privilege in _OF_SCHEMAS and bool(schemas)
-        return any(_covers(on, place) if on.schema else not is_revoked for on in granted)
+            is_revoked = privilege in _PARTIALLY_REVOCABLE_PRIVILEGES and bool(schemas)
+        return any(
+            _grant_level_covers(on, place) if on.schema else not is_revoked for on in granted
+        )
 
-    def _places(self, verb: str, privilege: str) -> set[Table]:
+    def _levels_with_privilege(self, verb: str, privilege: str) -> set[Table]:
         return {
-            Table(_unquoted(found[3]), _unquoted(found[4]))
-            for found in filter(None, map(_GRANT.match, self.lines))
+            Table(_unquote_grant_name(found[3]), _unquote_grant_name(found[4]))
+            for found in filter(None, map(_GRANT_LINE_PATTERN.match, self.lines))
             if found[1] == verb
-            and not {privilege, ALL}.isdisjoint(name.strip() for name in found[2].split(","))
+            and not {privilege, ALL_PRIVILEGES}.isdisjoint(
+                name.strip() for name in found[2].split(",")
+            )
         }
 
-    def meet(self, needs: Needs, dialect: Dialect) -> bool:
+    def satisfies_needs(self, needs: PrivilegeNeeds, dialect: Dialect) -> bool:
         return not any(self._missing_privileges(needs, dialect, ()))
 
     def check(
         self,
-        needs: Needs,
+        needs: PrivilegeNeeds,
         dialect: Dialect,
         *,
         address: str,
@@ -219,7 +237,7 @@ class Grants:
 
     def granting(
         self,
-        needs: Needs,
+        needs: PrivilegeNeeds,
         dialect: Dialect,
         *,
         tables: Collection[Table] = (),
@@ -232,7 +250,7 @@ class Grants:
         set unchanged.
         """
         lacked = self._missing_privileges(needs, dialect, tables)
-        granted = _by_place((name, place) for _, name, place in lacked)
+        granted = _format_grants_by_level((name, place) for _, name, place in lacked)
         if not granted:
             return []
         user, _, host = self.account.rpartition("@")
@@ -247,9 +265,9 @@ class Grants:
         return statements
 
     def _missing_privileges(
-        self, needs: Needs, dialect: Dialect, tables: Collection[Table]
+        self, needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table]
     ) -> Iterator[tuple[PrivilegeNeed, str, Table]]:
-        implied = _implied_by_super(dialect) if self.allow("SUPER") else frozenset()
+        implied = _privileges_implied_by_super(dialect) if self.allow("SUPER") else frozenset()
         for need in needs:
             for place in need.places(tables):
                 for name in need.names(dialect):
@@ -257,14 +275,16 @@ class Grants:
                         yield need, name, place
 
 
-UNRESTRICTED: Final = Grants(lines=(f"GRANT {ALL} ON *.* TO anybody",))
+UNRESTRICTED: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO anybody",))
 
 
-def grantable(needs: Needs, dialect: Dialect, tables: Collection[Table] = ()) -> list[str]:
+def format_grant_clauses(
+    needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table] = ()
+) -> list[str]:
     """Format the needed privileges as the texts that stand between GRANT and TO, one per privilege
     level.
     """
-    return _by_place(
+    return _format_grants_by_level(
         (name, place)
         for need in needs
         for place in need.places(tables)
@@ -272,22 +292,23 @@ def grantable(needs: Needs, dialect: Dialect, tables: Collection[Table] = ()) ->
     )
 
 
-def _by_place(privileges: Iterable[tuple[str, Table]]) -> list[str]:
+def _format_grants_by_level(privileges: Iterable[tuple[str, Table]]) -> list[str]:
     names: dict[Table, dict[str, None]] = {}
     for name, place in privileges:
         names.setdefault(place, {})[name] = None
     return [
-        f"{', '.join(found)} ON {_in_sql(place.schema)}.{_in_sql(place.name)}"
+        f"{', '.join(found)} ON "
+        f"{_quote_name_or_star(place.schema)}.{_quote_name_or_star(place.name)}"
         for place, found in names.items()
     ]
 
 
-def _name_at(dialect: Dialect, name: str) -> str:
+def _privilege_name_for_version(dialect: Dialect, name: str) -> str:
     """Return a privilege's name on this release, which may be older, or "" if no privilege is
     needed there.
     """
     if not dialect.is_mariadb:
-        if dialect.version < _MYSQL_INTRODUCED.get(name, ()):
+        if dialect.version < _MYSQL_PRIVILEGE_SINCE_VERSION.get(name, ()):
             return ""
         if name == "SET_ANY_DEFINER" and dialect.version < (8, 2):
             name = "SET_USER_ID"
@@ -297,7 +318,7 @@ def _name_at(dialect: Dialect, name: str) -> str:
     return "SUPER" if dialect.version < (10, 5, 9) and name in _MARIADB_PARTS_OF_SUPER else name
 
 
-def _implied_by_super(dialect: Dialect) -> frozenset[str]:
+def _privileges_implied_by_super(dialect: Dialect) -> frozenset[str]:
     if not dialect.is_mariadb:
         return _MYSQL_PARTS_OF_SUPER | {"REPLICATION CLIENT"}
     if dialect.version >= (11,):
@@ -307,7 +328,7 @@ def _implied_by_super(dialect: Dialect) -> frozenset[str]:
     return _MARIADB_PARTS_OF_SUPER | {"REPLICATION CLIENT"}
 
 
-def _covers(on: Table, place: Table) -> bool:
+def _grant_level_covers(on: Table, place: Table) -> bool:
     """Return whether a grant on the table or schema `on` includes `place`. Only schema grants have
     wildcards.
     """
@@ -320,9 +341,9 @@ def _covers(on: Table, place: Table) -> bool:
     return bool(re.fullmatch(pattern, place.schema))
 
 
-def _unquoted(name: str) -> str:
+def _unquote_grant_name(name: str) -> str:
     return name[1:-1].replace("``", "`") if name.startswith("`") else name.strip("*")
 
 
-def _in_sql(name: str) -> str:
-    return sql_name(name) if name else "*"
+def _quote_name_or_star(name: str) -> str:
+    return quote_sql_identifier(name) if name else "*"

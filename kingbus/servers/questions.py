@@ -26,58 +26,58 @@ import pymysql.cursors
 from pymysql.connections import Connection
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, Position, key_of
-from kingbus.binlog.mariadb_order import fallen_of, position_in_state
+from kingbus.binlog.mariadb_gtid import MARIADB, Position, make_domain_server_key
+from kingbus.binlog.mariadb_order import format_out_of_order_domains, parse_gtid_binlog_state
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.versions import flavor_of, version_of
+from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.problems import Problem
 from kingbus.servers import expiry
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, SourceBusyError, SourceRefusedError
-from kingbus.servers.group import Group, group_of
+from kingbus.servers.group import ReplicationGroup, parse_replication_group
 from kingbus.servers.privileges import Grants
-from kingbus.servers.reader import LOGS_APPLIED, VARIABLE_CHARS_MAX, ServerQueries
+from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES, VARIABLE_CHARS_MAX, ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.reserved_connection import lockout, pool_lockout
+from kingbus.servers.reserved_connection import lockout, thread_pool_lockout_problem
 from kingbus.servers.server_info import (
-    Replication,
+    ReplicationState,
     SourceInfo,
     SourcePoll,
     SourceSettings,
     SpareAccount,
-    owned_set,
+    parse_gtid_owned,
 )
-from kingbus.servers.wire.driver_errors import error_of
+from kingbus.servers.wire.driver_errors import translate_pymysql_error
 from kingbus.sql.system_variables import SOURCE_VARIABLES
-from kingbus.state.identity import galera_uuid, identity_of
-from kingbus.texts import sql_string
+from kingbus.state.identity import derive_galera_identity, derive_server_identity
+from kingbus.texts import quote_sql_string
 
-SPARE_IDLE_SECONDS: Final = 900
+SPARE_WAIT_TIMEOUT_SECONDS: Final = 900
 """The `wait_timeout` of the spare connection that each node keeps open to the source. The source
 closes the connection after this long without a ping, in case the node has vanished.
 """
-_BRIEFLY: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
-_TIMED_OUT: Final = frozenset((3024, 3547))
+_SHORT_TIMEOUT_OPTIMIZER_HINT: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
+_QUERY_TIMEOUT_ERROR_CODES: Final = frozenset((3024, 3547))
 """The error numbers of a statement that has timed out. The number is 3547 if the statement waited
 for the lock on the grant tables.
 """
 
-_FORMER_DUMP_SECONDS: Final = 2
-_NO_KILL_OR_LOCK: Final = frozenset({1064, 1094, 1095, 1235, 1305})
-_MARIADB_CAPABILITY: Final = 4
+_DUMP_LOCK_WAIT_SECONDS: Final = 2
+_IGNORABLE_KILL_OR_LOCK_ERRORS: Final = frozenset({1064, 1094, 1095, 1235, 1305})
+_MARIADB_SLAVE_CAPABILITY_GTID: Final = 4
 """The value of `@mariadb_slave_capability` with which MariaDB sends its own event types unchanged,
 as they are in its binlog files.
 """
-_MARIADB_PREFIX: Final = "5.5.5-"
+_MARIADB_VERSION_PREFIX: Final = "5.5.5-"
 """The prefix of the version in greetings of MariaDB 10, for replicas that expect one digit."""
 
-_NOT_READABLE_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235))
+_TABLE_UNREADABLE_ERROR_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235))
 """The error numbers that mean that a table does not exist, or that the user may not read it."""
 
-EMPTY_FILES_MAX: Final = 20
-_HEAD_EVENTS: Final = 4
-_MARIADB_HEAD_EVENTS: Final = 8
-_WITHOUT_TRANSACTION: Final = frozenset(
+EMPTY_BINLOGS_SCANNED_MAX: Final = 20
+_MYSQL_HEAD_EVENT_COUNT: Final = 4
+_MARIADB_HEAD_EVENT_COUNT: Final = 8
+_NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
     (
         "Format_desc",
         "Previous_gtids",
@@ -88,16 +88,19 @@ _WITHOUT_TRANSACTION: Final = frozenset(
         "Binlog_checkpoint",
     )
 )
-_UNKNOWN_VARIABLE: Final = 1193
-_NO_SUCH_FILE: Final = 1220
-_NO_PRIVILEGE: Final = 1227
-_SEVERAL_CHANNELS: Final = 3079
+_ER_UNKNOWN_SYSTEM_VARIABLE: Final = 1193
+_NO_SUCH_BINLOG_ERROR_CODE: Final = 1220
+_ER_SPECIFIC_ACCESS_DENIED: Final = 1227
+_MULTIPLE_CHANNELS_ERROR_CODE: Final = 3079
 
-_WRITABLE: Final = frozenset(("0", "OFF"))
+_WRITABLE_READ_ONLY_VALUES: Final = frozenset(("0", "OFF"))
 """The values of `read_only` with which a server takes writes. Besides ON, MariaDB 12 has NO_LOCK
 and NO_LOCK_NO_ADMIN."""
 
-_SEMI_SYNC: Final = ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled")
+_SEMI_SYNC_ENABLED_VARIABLES: Final = (
+    "rpl_semi_sync_source_enabled",
+    "rpl_semi_sync_master_enabled",
+)
 
 
 class SourceQueries(ServerQueries):
@@ -120,11 +123,11 @@ class SourceQueries(ServerQueries):
         # Cache the version by hand, because in Python 3.11 all instances share the lock of a
         # `cached_property`. A frozen server would then block the connections to all other servers.
         self._version = self._version or self._value("SELECT VERSION()")
-        return self._version.removeprefix(_MARIADB_PREFIX)
+        return self._version.removeprefix(_MARIADB_VERSION_PREFIX)
 
     @property
     def _flavor(self) -> str:
-        return flavor_of(self.version)
+        return server_flavor_of(self.version)
 
     def info(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
         """Query the source's identity, settings and GTID sets, and set the session variables for a
@@ -143,9 +146,9 @@ class SourceQueries(ServerQueries):
         checksum = self._value("SELECT @source_binlog_checksum")
         is_mariadb = self._flavor == MARIADB
         if is_mariadb:
-            self.rows(f"SET @mariadb_slave_capability = {_MARIADB_CAPABILITY}")
+            self.rows(f"SET @mariadb_slave_capability = {_MARIADB_SLAVE_CAPABILITY_GTID}")
             # Report GTID mode as ON, because MariaDB has no such setting and always writes GTIDs.
-            gtid_mode, server_uuid = "ON", identity_of("", server_id)
+            gtid_mode, server_uuid = "ON", derive_server_identity("", server_id)
         else:
             gtid_mode = self._value("SELECT @@GLOBAL.GTID_MODE", unknown="OFF")
             server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="")
@@ -176,7 +179,7 @@ class SourceQueries(ServerQueries):
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,
-            read_only=read_only not in _WRITABLE,
+            read_only=read_only not in _WRITABLE_READ_ONLY_VALUES,
             variables=settings.variables,
             unlogged=settings.unlogged,
             group=settings.group,
@@ -184,31 +187,31 @@ class SourceQueries(ServerQueries):
             has_semi_sync=settings.has_semi_sync,
             semi_sync=settings.semi_sync,
         )
-        return self._with_mariadb(info) if is_mariadb else info
+        return self._add_mariadb_details(info) if is_mariadb else info
 
-    def make_spare(self) -> SpareAccount:
+    def prepare_as_spare(self) -> SpareAccount:
         """Prepare this connection to be kept open as a spare, for a time when the source accepts no
         new logins. Call `info` once before.
 
         From now on, `info` sends no statement that a commit waiting for semi-sync can block.
         """
         self._is_spare = True
-        self.rows(f"SET SESSION wait_timeout = {SPARE_IDLE_SECONDS}")
+        self.rows(f"SET SESSION wait_timeout = {SPARE_WAIT_TIMEOUT_SECONDS}")
         user, _, host = self._value("SELECT CURRENT_USER()").rpartition("@")
         limit = self._value("SELECT @@SESSION.MAX_USER_CONNECTIONS", unknown="0")
         return SpareAccount(
-            name=f"{sql_string(user)}@{sql_string(host)}",
+            name=f"{quote_sql_string(user)}@{quote_sql_string(host)}",
             connections_max=max(0, int(limit)),
-            needs_role=not self._drop_roles(),
+            needs_role=not self._try_deactivate_roles(),
         )
 
-    def _drop_roles(self) -> bool:
+    def _try_deactivate_roles(self) -> bool:
         """Deactivate the session's roles. Return False, and keep them, if the account needs them to
         replicate.
         """
-        version, roles = version_of(self.version), "NONE"
-        if version.is_mysql_from(8):
-            with _unless_refused():
+        version, roles = parse_server_version(self.version), "NONE"
+        if version.is_mysql_at_least(8):
+            with _ignore_optional_sql_errors():
                 roles = self._value("SELECT CURRENT_ROLE()")
         if roles == "NONE":
             return True
@@ -216,15 +219,17 @@ class SourceQueries(ServerQueries):
         # Test whether the account can still replicate without its roles, with a statement that
         # needs the same privilege as a binlog dump.
         try:
-            self.rows("SHOW REPLICAS" if version.is_mysql_from(8, 0, 22) else "SHOW SLAVE HOSTS")
+            self.rows(
+                "SHOW REPLICAS" if version.is_mysql_at_least(8, 0, 22) else "SHOW SLAVE HOSTS"
+            )
         except ServerError as error:
-            if error.code != _NO_PRIVILEGE:
+            if error.code != _ER_SPECIFIC_ACCESS_DENIED:
                 raise
             self.rows(f"SET ROLE {roles}")
             return False
         return True
 
-    def is_over_limit(self) -> bool:
+    def exceeds_max_connections(self) -> bool:
         """Return whether the server has more connections than `max_connections`, counting this
         connection.
 
@@ -243,16 +248,16 @@ class SourceQueries(ServerQueries):
 
         That port is of no use if the address leads through a proxy or a forwarded port.
         """
-        port = self._pool_ports()
+        port = self._read_thread_pool_ports()
         return port[1] if port and port[0] == Address.parse(self._address).port else 0
 
-    def _pool_ports(self) -> tuple[int, int] | None:
+    def _read_thread_pool_ports(self) -> tuple[int, int] | None:
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
         if not Dialect.of_server(self.version).is_mariadb:
             return None
         # Tolerate a refusal of this query, because the source may be another relay or a proxy.
         query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
-        for row in self.first_allowed(query) or ():
+        for row in self.run_first_accepted_statement(query) or ():
             if row["kind"] == "pool-of-threads":
                 return int(row["port"]), int(row["extra"])
         return None
@@ -262,18 +267,18 @@ class SourceQueries(ServerQueries):
         reached `max_connections` or has filled its thread pool. Return None if it could, or if that
         is unknown.
         """
-        rows = self.first_allowed("SHOW GRANTS")
+        rows = self.run_first_accepted_statement("SHOW GRANTS")
         if not rows:
             return None
         # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
         grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
         found = lockout(self._address, grants, Dialect.of_server(self.version))
-        if found is None and self._pool_ports() and not self.extra_port():
-            return pool_lockout(self._address)
+        if found is None and self._read_thread_pool_ports() and not self.extra_port():
+            return thread_pool_lockout_problem(self._address)
         return found
 
-    def end_former_dump(self, server_id: int) -> None:
+    def kill_previous_dump(self, server_id: int) -> None:
         """Kill this replica's previous semi-sync dump on MariaDB, and mark this session with a
         named lock.
 
@@ -282,11 +287,11 @@ class SourceQueries(ServerQueries):
         gives up.
         """
         lock = f"'kingbus_dump_{server_id}'"
-        with _unless_refused():
+        with _ignore_optional_sql_errors():
             if former := self.rows(f"SELECT IS_USED_LOCK({lock})")[0][0]:
                 self.rows(f"KILL CONNECTION {int(former)}")
-        with _unless_refused():
-            self.rows(f"DO GET_LOCK({lock}, {_FORMER_DUMP_SECONDS})")
+        with _ignore_optional_sql_errors():
+            self.rows(f"DO GET_LOCK({lock}, {_DUMP_LOCK_WAIT_SECONDS})")
 
     def server_uuid(self) -> str:
         """Read the server's identity, in lower case.
@@ -297,7 +302,11 @@ class SourceQueries(ServerQueries):
             return self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
         server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
         galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
-        return galera_uuid(server_id, self._place()) if galera else identity_of("", server_id)
+        return (
+            derive_galera_identity(server_id, self._place())
+            if galera
+            else derive_server_identity("", server_id)
+        )
 
     def _place(self) -> str:
         found = self._variables(("hostname", "port", "datadir"))
@@ -322,39 +331,45 @@ class SourceQueries(ServerQueries):
         # Select only the variables that SHOW VARIABLES has listed before, because SELECT fails for
         # an unknown variable. The semi-sync variables are read separately, because their plugin may
         # be installed or removed at any time.
-        known = [name for name in names if name in self._shown and name not in _SEMI_SYNC]
+        known = [
+            name
+            for name in names
+            if name in self._shown and name not in _SEMI_SYNC_ENABLED_VARIABLES
+        ]
         row = self.rows("SELECT " + ", ".join(f"@@GLOBAL.{name}" for name in known))[0]
         found = {
-            name: _as_shown(value, like=self._shown[name])
+            name: _to_show_variables_format(value, like=self._shown[name])
             for name, value in zip(known, row, strict=True)
         }
-        for name in _SEMI_SYNC:
+        for name in _SEMI_SYNC_ENABLED_VARIABLES:
             if name in names and (value := self._value(f"SELECT @@GLOBAL.{name}", unknown="")):
-                found[name] = _as_shown(value, like="ON")
+                found[name] = _to_show_variables_format(value, like="ON")
         return dict(sorted(found.items()))
 
     def is_read_only(self) -> bool:
-        return self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE
+        return (
+            self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE_READ_ONLY_VALUES
+        )
 
     def pulse(self) -> SourcePoll:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
-            logging = owned_set(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
+            logging = parse_gtid_owned(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
         else:
             logging = GtidSet()
             position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS", unknown=""))
             for domain, (server, last) in position.last.items():
-                logging.add(key_of(domain, server), "", last, last)
+                logging.add(make_domain_server_key(domain, server), "", last, last)
         return SourcePoll(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
-    def replication(self, files: Sequence[str]) -> Replication:
+    def replication(self, files: Sequence[str]) -> ReplicationState:
         """Find out whether the server replicates. `files` are binlog file names of its possible
         sources.
         """
         channels = self._replica_status()
         if channels is None:
-            return self._signs_of_replication(files)
+            return self._infer_replication_state(files)
         if not all(ReplicaStatus.of(row).is_stopped for row in channels):
             return "running"
         return "stopped" if channels else "none"
@@ -364,9 +379,9 @@ class SourceQueries(ServerQueries):
         it.
         """
         words = ("ALL SLAVES",) if self._flavor == MARIADB else ("REPLICA", "SLAVE")
-        return self.first_allowed(*(f"SHOW {each} STATUS" for each in words))
+        return self.run_first_accepted_statement(*(f"SHOW {each} STATUS" for each in words))
 
-    def _signs_of_replication(self, files: Sequence[str]) -> Replication:
+    def _infer_replication_state(self, files: Sequence[str]) -> ReplicationState:
         """Infer whether the server replicates, for a user without REPLICATION CLIENT.
 
         MariaDB has a status variable that counts its running channels. MySQL's SOURCE_POS_WAIT
@@ -387,7 +402,7 @@ class SourceQueries(ServerQueries):
                         return "running"
                     break
                 except (SourceRefusedError, SourceBusyError) as error:
-                    if error.code == _SEVERAL_CHANNELS:
+                    if error.code == _MULTIPLE_CHANNELS_ERROR_CODE:
                         return "configured"
         return "unseen"
 
@@ -397,21 +412,29 @@ class SourceQueries(ServerQueries):
 
     def settings(self) -> SourceSettings:
         """Read the source's settings that can change while it is connected."""
-        variables = (*SOURCE_VARIABLES, "gtid_mode", *LOGS_APPLIED, *expiry.VARIABLES, *_SEMI_SYNC)
+        variables = (
+            *SOURCE_VARIABLES,
+            "gtid_mode",
+            *LOG_REPLICA_UPDATES_NAMES,
+            *expiry.BINLOG_RETENTION_VARIABLES,
+            *_SEMI_SYNC_ENABLED_VARIABLES,
+        )
         values = self._variables(variables)
-        logs = {name: values.pop(name) for name in LOGS_APPLIED if name in values}
+        logs = {name: values.pop(name) for name in LOG_REPLICA_UPDATES_NAMES if name in values}
         is_off = "OFF" in logs.values()
         gtid_mode = values.pop("gtid_mode", "OFF").upper()
-        of_expiry = {name: values.pop(name) for name in expiry.VARIABLES if name in values}
+        of_expiry = {
+            name: values.pop(name) for name in expiry.BINLOG_RETENTION_VARIABLES if name in values
+        }
         if expiry.is_rds(of_expiry) and not self._is_spare:
             self._hours = self.rds_hours()
-        semi_sync = [values.pop(name) for name in _SEMI_SYNC if name in values]
+        semi_sync = [values.pop(name) for name in _SEMI_SYNC_ENABLED_VARIABLES if name in values]
         return SourceSettings(
             gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
             variables=values,
             unlogged=next(iter(logs)) if is_off and self._is_replica() else "",
             group=self._group() if self._flavor != MARIADB else None,
-            keeps_seconds=expiry.keeps_seconds(self.version, of_expiry, self._hours),
+            keeps_seconds=expiry.binlog_retention_seconds(self.version, of_expiry, self._hours),
             has_semi_sync=bool(semi_sync),
             semi_sync="OFF" not in semi_sync,
         )
@@ -421,20 +444,20 @@ class SourceQueries(ServerQueries):
         it.
         """
         try:
-            return expiry.rds_hours(self.rows(expiry.RDS_RETENTION_QUERY))
+            return expiry.parse_rds_retention_hours(self.rows(expiry.RDS_RETENTION_QUERY))
         except (SourceRefusedError, SourceBusyError):
             return None
 
-    def _group(self) -> Group | None:
+    def _group(self) -> ReplicationGroup | None:
         """Read the state of the replication group, or return None if it is hidden from the user or
         times out.
         """
         try:
-            rows = self._group_members("MEMBER_ID, MEMBER_HOST, MEMBER_PORT, MEMBER_STATE")
+            rows = self._query_group_members("MEMBER_ID, MEMBER_HOST, MEMBER_PORT, MEMBER_STATE")
             name = self._group_name()
-            primaries = self._primaries() if rows and name else set()
+            primaries = self._read_group_primary_ids() if rows and name else set()
         except ServerError as error:
-            if error.code in _NOT_READABLE_CODES | _TIMED_OUT:
+            if error.code in _TABLE_UNREADABLE_ERROR_CODES | _QUERY_TIMEOUT_ERROR_CODES:
                 return None
             raise
         members = [
@@ -442,22 +465,24 @@ class SourceQueries(ServerQueries):
         ]
         server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID")
         read_only = self._value("SELECT @@GLOBAL.SUPER_READ_ONLY", unknown="0") in {"1", "ON"}
-        return group_of(members, server_uuid, read_only=read_only, name=name, primaries=primaries)
+        return parse_replication_group(
+            members, server_uuid, read_only=read_only, name=name, primaries=primaries
+        )
 
-    def _group_members(self, columns: str, where: str = "") -> list[tuple[Any, ...]]:
-        hint = _BRIEFLY if self._is_spare else ""
+    def _query_group_members(self, columns: str, where: str = "") -> list[tuple[Any, ...]]:
+        hint = _SHORT_TIMEOUT_OPTIMIZER_HINT if self._is_spare else ""
         table = "performance_schema.replication_group_members"
         return self.rows(f"SELECT {hint}{columns} FROM {table}{where}")  # noqa: S608
 
     def _group_name(self) -> str:
         return self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
 
-    def _primaries(self) -> set[str]:
+    def _read_group_primary_ids(self) -> set[str]:
         """Read the ids of the group's primaries, in lower case."""
         try:
-            rows = self._group_members("MEMBER_ID", " WHERE MEMBER_ROLE = 'PRIMARY'")
+            rows = self._query_group_members("MEMBER_ID", " WHERE MEMBER_ROLE = 'PRIMARY'")
         except ServerError as error:
-            if error.code not in _NOT_READABLE_CODES:
+            if error.code not in _TABLE_UNREADABLE_ERROR_CODES:
                 raise
             # Read the primary from a status variable instead, because MySQL 5.7 has no MEMBER_ROLE
             # column.
@@ -480,18 +505,21 @@ class SourceQueries(ServerQueries):
         executed = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_EXECUTED", unknown=""))
         return bool(set(executed.uuids()) - set(own.uuids()))
 
-    def _with_mariadb(self, info: SourceInfo) -> SourceInfo:
+    def _add_mariadb_details(self, info: SourceInfo) -> SourceInfo:
         """Add MariaDB's positions, and its state in a Galera cluster."""
         if self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}:
-            uuid, problem = galera_uuid(info.server_id, info.place), self._galera_problem()
+            uuid, problem = (
+                derive_galera_identity(info.server_id, info.place),
+                self._galera_problem(),
+            )
             info = replace(info, server_uuid=uuid, is_galera=True, galera_problem=problem)
         applied = self._value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
         if info.has_binlog:
-            executed, purged, position = self._mariadb_sets()
+            executed, purged, position = self._read_mariadb_gtid_sets()
             info = replace(info, gtid_executed=executed, gtid_purged=purged, position=position)
         return replace(info, applied=Position.parse(applied))
 
-    def _mariadb_sets(self) -> tuple[GtidSet, GtidSet, Position]:
+    def _read_mariadb_gtid_sets(self) -> tuple[GtidSet, GtidSet, Position]:
         """Read MariaDB's logged GTID set, its purged GTID set, and the position at which its binary
         log ends.
         """
@@ -500,8 +528,8 @@ class SourceQueries(ServerQueries):
         oldest = self.rows("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
         text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
         state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
-        executed, position = GtidSet.parse(state), position_in_state(state)
-        if fallen_of(executed, position):
+        executed, position = GtidSet.parse(state), parse_gtid_binlog_state(state)
+        if format_out_of_order_domains(executed, position):
             # Read the GTID position directly if the order in `gtid_binlog_state` looks wrong,
             # because a source that is an earlier kingbus version lists the servers in another
             # order.
@@ -512,10 +540,10 @@ class SourceQueries(ServerQueries):
     def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
         """Read gtid_executed, gtid_purged and gtid_owned."""
         if self._flavor == MARIADB:
-            return *self._mariadb_sets()[:2], GtidSet()
+            return *self._read_mariadb_gtid_sets()[:2], GtidSet()
         # Query gtid_owned before gtid_executed, so that a transaction which commits in between is
         # in at least one of the sets.
-        owned = owned_set(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
+        owned = parse_gtid_owned(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
         purged = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_PURGED"))
         return GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_EXECUTED")), purged, owned
 
@@ -531,7 +559,7 @@ class SourceQueries(ServerQueries):
                 cursor.execute(statement)
                 return list(cursor.fetchall())
         except pymysql.err.MySQLError as error:
-            raise error_of(self._address, error) from error
+            raise translate_pymysql_error(self._address, error) from error
 
     def _value(self, statement: str, *, unknown: str | None = None) -> str:
         """Run a statement and return its only value as text. Return `unknown` if the variable does
@@ -540,7 +568,7 @@ class SourceQueries(ServerQueries):
         try:
             rows = self.rows(statement)
         except ServerError as error:
-            if unknown is not None and error.code == _UNKNOWN_VARIABLE:
+            if unknown is not None and error.code == _ER_UNKNOWN_SYSTEM_VARIABLE:
                 return unknown
             raise
         value = rows[0][0] if rows and rows[0] else None
@@ -548,7 +576,7 @@ class SourceQueries(ServerQueries):
             raise SourceRefusedError(f"{self._address}: no answer to {statement}")
         return value.decode() if isinstance(value, bytes) else str(value)
 
-    def newest_end(self) -> tuple[str, int]:
+    def newest_binlog_end(self) -> tuple[str, int]:
         """Return the name and the size of the binlog file that the source is writing."""
         try:
             rows = self.rows("SHOW BINARY LOG STATUS")
@@ -568,17 +596,17 @@ class SourceQueries(ServerQueries):
         A user without REPLICATION CLIENT can only see which files exist.
         """
         try:
-            return _reaches(*self.newest_end(), file, position)
+            return _binlog_includes_position(*self.newest_binlog_end(), file, position)
         except ServerError as error:
-            if error.code != _NO_PRIVILEGE:
+            if error.code != _ER_SPECIFIC_ACCESS_DENIED:
                 raise
-        oldest = self._first_file()
-        if not oldest or self._first_file(file):
+        oldest = self._find_binlog_file()
+        if not oldest or self._find_binlog_file(file):
             return True
         # A missing file that is older than the oldest file was purged, so the log has passed it.
-        return not _reaches(file, 0, oldest, 0)
+        return not _binlog_includes_position(file, 0, oldest, 0)
 
-    def _first_file(self, file: str = "") -> str:
+    def _find_binlog_file(self, file: str = "") -> str:
         """Return the name of the binlog file `file` if the source has it, or by default the name of
         its oldest file. Return an empty string if the file is absent or the user may not see it.
         """
@@ -586,7 +614,7 @@ class SourceQueries(ServerQueries):
         try:
             rows = self.rows(f"SHOW BINLOG EVENTS {where}LIMIT 1")
         except ServerError as error:
-            if error.code not in {_NO_SUCH_FILE, _NO_PRIVILEGE}:
+            if error.code not in {_NO_SUCH_BINLOG_ERROR_CODE, _ER_SPECIFIC_ACCESS_DENIED}:
                 raise
             return ""
         return str(rows[0][0]) if rows else ""
@@ -600,14 +628,16 @@ class SourceQueries(ServerQueries):
         MONITOR.
         """
         name = ""
-        limit = _MARIADB_HEAD_EVENTS if self._flavor == MARIADB else _HEAD_EVENTS
-        for number in range(EMPTY_FILES_MAX):
+        limit = _MARIADB_HEAD_EVENT_COUNT if self._flavor == MARIADB else _MYSQL_HEAD_EVENT_COUNT
+        for number in range(EMPTY_BINLOGS_SCANNED_MAX):
             where = f"IN '{name}' " if number else ""
             try:
                 events = self.rows(f"SHOW BINLOG EVENTS {where}LIMIT {limit}")
             except (SourceRefusedError, SourceBusyError) as error:
-                return number > 0 and error.code == _NO_SUCH_FILE
-            kinds = [str(row[2]) for row in events if str(row[2]) not in _WITHOUT_TRANSACTION]
+                return number > 0 and error.code == _NO_SUCH_BINLOG_ERROR_CODE
+            kinds = [
+                str(row[2]) for row in events if str(row[2]) not in _NON_TRANSACTION_EVENT_TYPES
+            ]
             if not events:
                 return False
             if kinds:
@@ -637,7 +667,7 @@ class SourceQueries(ServerQueries):
         self.rows("SET @slave_gtid_ignore_duplicates = 0")
 
 
-def _as_shown(selected: object, *, like: str) -> str:
+def _to_show_variables_format(selected: object, *, like: str) -> str:
     """Convert a selected value to the format of SHOW, which has ON and OFF where SELECT has 1 and
     0.
     """
@@ -645,7 +675,7 @@ def _as_shown(selected: object, *, like: str) -> str:
     return {"0": "OFF", "1": "ON"}.get(text, text) if like in {"ON", "OFF"} else text
 
 
-def _reaches(end_file: str, end: int, file: str, position: int) -> bool:
+def _binlog_includes_position(end_file: str, end: int, file: str, position: int) -> bool:
     """Return whether a log that ends at `end_file` and `end` includes `file` and `position`.
 
     Files are compared by their numbers. The result is True if their base names differ.
@@ -655,7 +685,7 @@ def _reaches(end_file: str, end: int, file: str, position: int) -> bool:
 
 
 @contextmanager
-def _unless_refused() -> Iterator[None]:
+def _ignore_optional_sql_errors() -> Iterator[None]:
     """Ignore the errors of an optional KILL, lock or role statement.
 
     The session may be gone or another user's, and not every server has locks or roles.
@@ -663,5 +693,5 @@ def _unless_refused() -> Iterator[None]:
     try:
         yield
     except ServerError as error:
-        if error.code not in _NO_KILL_OR_LOCK:
+        if error.code not in _IGNORABLE_KILL_OR_LOCK_ERRORS:
             raise

@@ -5,15 +5,15 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from kingbus.servers.errors import ServerRefusedError, SourceBusyError
-from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
+from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, parse_semi_sync_state
 
 VARIABLE_CHARS_MAX: Final = 1024
 """The length limit for the value of a server variable, because a source's variables are part of
 every stored copy of the cluster's state.
 """
-LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
+LOG_REPLICA_UPDATES_NAMES: Final = ("log_replica_updates", "log_slave_updates")
 """The option that makes a replica log what it applies, by its current name and by its old name."""
-_CLOCK_TRIES: Final = 5
+_UPTIME_READ_ATTEMPTS: Final = 5
 
 
 class ServerQueries(ABC):
@@ -25,7 +25,7 @@ class ServerQueries(ABC):
     @abstractmethod
     def ask(self, statement: str) -> list[dict[str, Any]]: ...
 
-    def first_allowed(self, *statements: str) -> list[dict[str, Any]] | None:
+    def run_first_accepted_statement(self, *statements: str) -> list[dict[str, Any]] | None:
         """Run the statements until the server accepts one, and return its rows, or None if it
         refuses all.
         """
@@ -52,13 +52,13 @@ class ServerQueries(ABC):
         """
         variables = self.named(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'")
         status = self.named(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'") if variables else {}
-        return semi_sync_of(variables, status)
+        return parse_semi_sync_state(variables, status)
 
     def started(self) -> int:
         """Return the Unix time at which the server started, by its own clock, or 0 if it reports no
         uptime.
         """
-        for _ in range(_CLOCK_TRIES):
+        for _ in range(_UPTIME_READ_ATTEMPTS):
             now = self.rows("SELECT UNIX_TIMESTAMP()")
             uptime = self.named("STATUS LIKE 'Uptime'").get("uptime")
             # Accept the uptime only if the server's clock still shows the same second, so that the

@@ -7,8 +7,13 @@ from typing import Any, Final
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
 
-_FILTERS: Final = ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
-_NO_FILTER: Final = "Replicate_Ignore_Server_Ids"
+_FILTER_COLUMN_PREFIXES: Final = (
+    "Replicate_Do",
+    "Replicate_Ignore",
+    "Replicate_Wild",
+    "Replicate_Rewrite",
+)
+_IGNORE_SERVER_IDS_COLUMN: Final = "Replicate_Ignore_Server_Ids"
 _TLS_COLUMNS: Final = {
     "SSL": "Source_SSL_Allowed",
     "SSL_CA": "Source_SSL_CA_File",
@@ -21,12 +26,12 @@ _TLS_COLUMNS: Final = {
     "SSL_VERIFY_SERVER_CERT": "Source_SSL_Verify_Server_Cert",
     "TLS_VERSION": "Source_TLS_Version",
 }
-_IDLE: Final = "has read all relay log"
+_IDLE_APPLIER_STATE_TEXT: Final = "has read all relay log"
 """The state text of an idle applier. Servers give this state no number, so it is recognized by its
 text.
 """
-_ACCESS_DENIED: Final = 1045
-_INSECURE_TRANSPORT: Final = 3159
+_ER_ACCESS_DENIED: Final = 1045
+_ER_SECURE_TRANSPORT_REQUIRED: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
 """The errors of a refused dump. MySQL 8 reports the source's error 1236 under a number of its
 own.
@@ -47,7 +52,7 @@ class ThreadError:
         return f"{self.text} (error {self.number})" if self else ""
 
 
-NO_ERROR: Final = ThreadError()
+NO_THREAD_ERROR: Final = ThreadError()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,8 +85,8 @@ class ReplicaStatus:
     """
     applied_until: tuple[str, int] = ("", 0)
     """The applier's file and position in the relay log."""
-    receive_error: ThreadError = NO_ERROR
-    apply_error: ThreadError = NO_ERROR
+    receive_error: ThreadError = NO_THREAD_ERROR
+    apply_error: ThreadError = NO_THREAD_ERROR
     state: str = ""
     """The applier's state text, for display."""
     delay: int = 0
@@ -123,8 +128,8 @@ class ReplicaStatus:
             applies=text("Replica_SQL_Running") == "Yes",
             is_by_gtid=text("Auto_Position") == "1" or text("Using_Gtid") not in {"", "No"},
             counts_own_writes=text("Using_Gtid") == "Current_Pos",
-            received=None if text("Using_Gtid") == "No" else _gtids(received),
-            has_backlog=read_until != executed_until and _IDLE not in state,
+            received=None if text("Using_Gtid") == "No" else _parse_gtid_set_or_none(received),
+            has_backlog=read_until != executed_until and _IDLE_APPLIER_STATE_TEXT not in state,
             read_until=read_until,
             executed_until=executed_until,
             applied_until=(text("Relay_Log_File"), number("Relay_Log_Pos")),
@@ -133,11 +138,13 @@ class ReplicaStatus:
             state=state,
             delay=number("SQL_Delay"),
             seconds_behind=number("Seconds_Behind_Source"),
-            tls=_tls(named),
+            tls=_parse_tls_options(named),
             filters=tuple(
                 f"{name}={value}"
                 for name, value in named.items()
-                if value and name.startswith(_FILTERS) and name != _NO_FILTER
+                if value
+                and name.startswith(_FILTER_COLUMN_PREFIXES)
+                and name != _IGNORE_SERVER_IDS_COLUMN
             ),
         )
 
@@ -155,12 +162,12 @@ class ReplicaStatus:
 
     @property
     def is_login_refused(self) -> bool:
-        return self.receive_error.number == _ACCESS_DENIED
+        return self.receive_error.number == _ER_ACCESS_DENIED
 
     @property
     def lacks_tls(self) -> bool:
         """Whether the source has refused the channel because it did not use TLS."""
-        return self.receive_error.number == _INSECURE_TRANSPORT
+        return self.receive_error.number == _ER_SECURE_TRANSPORT_REQUIRED
 
     @property
     def is_dump_refused(self) -> bool:
@@ -170,7 +177,7 @@ class ReplicaStatus:
         return self.receive_error.number in _FATAL_DUMP_ERRORS
 
 
-def _tls(row: Mapping[str, str]) -> dict[str, str]:
+def _parse_tls_options(row: Mapping[str, str]) -> dict[str, str]:
     if row.get("Source_SSL_Allowed") != "Yes":
         return {}
     found = {option: row[column] for option, column in _TLS_COLUMNS.items() if row.get(column)}
@@ -182,7 +189,7 @@ def _tls(row: Mapping[str, str]) -> dict[str, str]:
     return {option: {"Yes": "1", "No": "0"}.get(value, value) for option, value in found.items()}
 
 
-def _gtids(text: str | None) -> GtidSet | None:
+def _parse_gtid_set_or_none(text: str | None) -> GtidSet | None:
     try:
         return None if text is None else GtidSet.parse(text)
     except MalformedGtidSetError:

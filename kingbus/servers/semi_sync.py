@@ -16,25 +16,26 @@ from kingbus.servers.dialect import Dialect
 SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
 TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
 """The longest semi-sync timeout that MySQL accepts, which is 49 days."""
-TIMEOUT_SECONDS_MIN: Final = 86400.0
+SAFE_TIMEOUT_SECONDS_MIN: Final = 86400.0
 """The shortest semi-sync timeout that counts as safe.
 
 A source that was replaced while it hung must not time out and confirm commits before somebody has
 noticed it.
 """
-MARKER_VALUE: Final = "32"
-OFF_BY_HAND: Final = 2
+DEFAULT_TRACE_LEVEL: Final = "32"
+DISABLED_BY_OPERATOR_BIT: Final = 2
 """An unused bit in the semi-sync `trace_level` variable. On MySQL 5.7, kingbus sets it to tell the
 automatic failover process that an operator has switched semi-sync off on purpose.
 """
-SWITCH_ON: Final = "kingbus source semi-sync on --as USER"
-ACKNOWLEDGE: Final = "kingbus source set --semi-sync"
-CONNECT_DIRECTLY: Final = (
+ENABLE_SEMI_SYNC_COMMAND: Final = "kingbus source semi-sync on --as USER"
+ENABLE_RELAY_ACKS_COMMAND: Final = "kingbus source set --semi-sync"
+CONNECT_DIRECTLY_ADVICE: Final = (
     "give the relay the source's own address: `kingbus source stop`, "
     "`kingbus source set --addr HOST:PORT`, `kingbus source start`"
 )
-BEFORE_MOVING: Final = (
-    f"Run `{ACKNOWLEDGE}` before you move the source's last semi-sync replica under the relay, or "
+BEFORE_MOVING_REPLICA_ADVICE: Final = (
+    f"Run `{ENABLE_RELAY_ACKS_COMMAND}` before you move the "
+    "source's last semi-sync replica under the relay, or "
     "commits stall until the timeout and then go on unprotected"
 )
 SAFE_SETTINGS: Final = {
@@ -46,7 +47,7 @@ SAFE_SETTINGS: Final = {
 `kingbus source semi-sync on` applies them.
 """
 
-_SETTINGS: Final = {
+_VARIABLE_SUFFIXES_BY_SETTING: Final = {
     "enabled": ("enabled",),
     "timeout": ("timeout",),
     "wait_point": ("wait_point",),
@@ -65,7 +66,9 @@ class SemiSync:
     variables.
     """
     settings: Mapping[str, str]
-    """The values of the semi-sync variables that the server has, keyed as in `_SETTINGS`."""
+    """The values of the semi-sync variables that the server has, keyed as in
+    `_VARIABLE_SUFFIXES_BY_SETTING`.
+    """
     is_waiting: bool = True
     """Whether the source waits for acknowledgements. It is false after a timeout, until a replica
     has caught up.
@@ -92,30 +95,30 @@ class SemiSync:
         return self.is_enabled and self.is_waiting and (waits_alone or self.clients >= self.needed)
 
     @property
-    def lacks_acknowledger(self) -> bool:
+    def lacks_semi_sync_replicas(self) -> bool:
         """Whether commits wait, and too few replicas are attached to release them."""
         return self.holds_commits and self.clients < self.needed
 
     @property
     def needed(self) -> int:
         """How many acknowledgements a commit waits for."""
-        return _number(self.settings.get("wait_for_replica_count", "")) or 1
+        return _parse_int_or_zero(self.settings.get("wait_for_replica_count", "")) or 1
 
     @property
     def timeout_seconds(self) -> float:
         """The semi-sync timeout in seconds, after which the source stops waiting for an
         acknowledgement; 0 if unknown.
         """
-        return _number(self.settings.get("timeout", "")) / 1000
+        return _parse_int_or_zero(self.settings.get("timeout", "")) / 1000
 
     def variable(self, setting: str) -> str:
         """Return the name of a setting's variable on this server."""
-        names = _SETTINGS[setting]
+        names = _VARIABLE_SUFFIXES_BY_SETTING[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
     def wait_count_statement(self, count: int) -> str:
         """Build the statement that makes each commit wait for `count` acknowledgements."""
-        return _set(self, "wait_for_replica_count", str(count))
+        return _build_set_statement(self, "wait_for_replica_count", str(count))
 
     @property
     def marker(self) -> str:
@@ -132,14 +135,16 @@ class SemiSync:
         return f"INSTALL PLUGIN {SEMI_SYNC_PREFIX}{self.word} SONAME 'semisync_{self.word}.so'"
 
 
-def plugin_for(dialect: Dialect) -> SemiSync:
+def semi_sync_plugin_for_version(dialect: Dialect) -> SemiSync:
     """Return an empty `SemiSync` with the variable and plugin names (`source` or `master`) that
     this server version uses, for a server on which the plugin is not installed yet.
     """
     return SemiSync(word="source" if dialect.has_source_variables else "master", settings={})
 
 
-def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> SemiSync | None:
+def parse_semi_sync_state(
+    variables: Mapping[str, str], status: Mapping[str, str]
+) -> SemiSync | None:
     """Parse semi-sync from variables and status values with lower-case names, or return None if
     absent.
     """
@@ -150,15 +155,15 @@ def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> Sem
                 word=word,
                 settings={
                     setting: variables[prefix + name]
-                    for setting, names in _SETTINGS.items()
+                    for setting, names in _VARIABLE_SUFFIXES_BY_SETTING.items()
                     for name in names
                     if prefix + name in variables
                 },
                 is_waiting=status.get(f"{prefix}status") != "OFF",
-                clients=_number(status.get(f"{prefix}clients", "")),
-                waiting=_number(status.get(f"{prefix}wait_sessions", "")),
-                acknowledged=_number(status.get(f"{prefix}yes_tx", "")),
-                unacknowledged=_number(status.get(f"{prefix}no_tx", "")),
+                clients=_parse_int_or_zero(status.get(f"{prefix}clients", "")),
+                waiting=_parse_int_or_zero(status.get(f"{prefix}wait_sessions", "")),
+                acknowledged=_parse_int_or_zero(status.get(f"{prefix}yes_tx", "")),
+                unacknowledged=_parse_int_or_zero(status.get(f"{prefix}no_tx", "")),
             )
     return None
 
@@ -183,15 +188,17 @@ def unsafe_commits_problem(
         )
 
     if semi_sync is None:
-        return problem("semi-sync-off", "the source has no semi-sync plugin", action=SWITCH_ON)
+        return problem(
+            "semi-sync-off", "the source has no semi-sync plugin", action=ENABLE_SEMI_SYNC_COMMAND
+        )
     if not semi_sync.is_enabled:
         text = "semi-sync is off at the source, as after a restart that forgot the setting"
-        return problem("semi-sync-off", text, action=SWITCH_ON)
+        return problem("semi-sync-off", text, action=ENABLE_SEMI_SYNC_COMMAND)
     if not semi_sync.is_waiting:
         return problem(
             "semi-sync-timed-out",
             "the source has fallen back to asynchronous replication, until the relay has caught up",
-            f"so that it does not happen again: `{SWITCH_ON}`",
+            f"so that it does not happen again: `{ENABLE_SEMI_SYNC_COMMAND}`",
         )
     if others >= semi_sync.needed:
         more = ""
@@ -201,7 +208,8 @@ def unsafe_commits_problem(
         word = "replica" if semi_sync.word == "source" else "slave"
         thread = f"{word.upper()} IO_THREAD"
         statements = (
-            f"SET {_scope(semi_sync)} {SEMI_SYNC_PREFIX}{word}_enabled = OFF; STOP {thread}; "
+            f"SET {_set_statement_scope(semi_sync)} "
+            f"{SEMI_SYNC_PREFIX}{word}_enabled = OFF; STOP {thread}; "
             f"START {thread}"
         )
         return problem(
@@ -239,7 +247,7 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
             effect="clients see transactions that are lost if the source dies before it sends them",
             remedy="AFTER_SYNC",
         )
-    if "timeout" in settings and semi_sync.timeout_seconds < TIMEOUT_SECONDS_MIN:
+    if "timeout" in settings and semi_sync.timeout_seconds < SAFE_TIMEOUT_SECONDS_MIN:
         seconds = f"{semi_sync.timeout_seconds:g} s"
         yield UnsafeSetting(
             setting="timeout",
@@ -259,12 +267,12 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
         )
 
 
-def waits_longer(settings: Mapping[str, str], seconds: float) -> bool:
+def blocks_commits_at_least(settings: Mapping[str, str], seconds: float) -> bool:
     """Return whether a source with these settings blocks commits for at least `seconds` while the
     relay is away.
     """
     semi_sync = SemiSync(word="", settings=settings)
-    return semi_sync.lacks_acknowledger and semi_sync.timeout_seconds >= seconds
+    return semi_sync.lacks_semi_sync_replicas and semi_sync.timeout_seconds >= seconds
 
 
 def weak_settings_problem(
@@ -283,15 +291,15 @@ def weak_settings_problem(
         code="semi-sync-weak",
         subject=address,
         text=f"the source's semi-sync settings can lose commits: {effects}",
-        action=SWITCH_ON,
+        action=ENABLE_SEMI_SYNC_COMMAND,
     )
 
 
-def _set(semi_sync: SemiSync, setting: str, value: str) -> str:
-    return f"SET {_scope(semi_sync)} {semi_sync.variable(setting)} = {value}"
+def _build_set_statement(semi_sync: SemiSync, setting: str, value: str) -> str:
+    return f"SET {_set_statement_scope(semi_sync)} {semi_sync.variable(setting)} = {value}"
 
 
-def _scope(semi_sync: SemiSync) -> str:
+def _set_statement_scope(semi_sync: SemiSync) -> str:
     return "PERSIST" if semi_sync.word == "source" else "GLOBAL"
 
 
@@ -299,5 +307,5 @@ def _config_file_advice(semi_sync: SemiSync) -> str:
     return "" if semi_sync.word == "source" else ", and the same in its configuration file"
 
 
-def _number(text: str) -> int:
+def _parse_int_or_zero(text: str) -> int:
     return int(text) if text.isdecimal() else 0

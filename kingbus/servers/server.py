@@ -8,21 +8,21 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
+from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import ServerQueries
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
-_NOT_IN_GALERA: Final = 1235
-_MARIADB_ORIGINS: Final = (
+_ER_NOT_SUPPORTED_YET: Final = 1235
+_MARIADB_READ_ONLY_ORIGIN_QUERY: Final = (
     "SELECT global_value_origin AS origin, global_value_path AS path"
     " FROM information_schema.system_variables WHERE variable_name = 'READ_ONLY'"
 )
-_MYSQL_ORIGINS: Final = (
+_MYSQL_READ_ONLY_ORIGIN_QUERY: Final = (
     "SELECT variable_source AS origin, variable_path AS path FROM performance_schema.variables_info"
     " WHERE variable_name IN ('read_only', 'super_read_only')"
 )
-LOCK_SECONDS: Final = 15
+NAMED_LOCK_TIMEOUT_SECONDS: Final = 15
 """How long a named lock survives after its holder's host has vanished."""
 
 
@@ -32,13 +32,13 @@ class Account:
 
     user: str
     password: Secret
-    policy: LoginPolicy = ANY_SERVER
+    policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY
 
     def command(self, name: str, *words: str) -> str:
         """Format a `kingbus source` command line that logs in as this user."""
-        named = "".join(f" {shell_word(word)}" for word in words)
-        tls = "".join(f" {shell_word(word)}" for word in self.policy.options())
-        return f"kingbus source {name}{named} --as {shell_word(self.user)}" + tls
+        named = "".join(f" {quote_shell_word(word)}" for word in words)
+        tls = "".join(f" {quote_shell_word(word)}" for word in self.policy.options())
+        return f"kingbus source {name}{named} --as {quote_shell_word(self.user)}" + tls
 
     def at(self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0) -> "Server":
         """Create a connection to this address, which logs in on first use."""
@@ -79,7 +79,7 @@ class Server(Client, ServerQueries):
         try:
             self.ask(statement)
         except ServerRefusedError as error:
-            if error.is_denied:
+            if error.is_password_rejected:
                 raise
 
     def holds(self, lock: str, *, seconds: int = 0) -> bool:
@@ -91,13 +91,13 @@ class Server(Client, ServerQueries):
         try:
             if self.rows(f"SELECT IS_USED_LOCK({name}) = CONNECTION_ID()")[0][0]:
                 return True
-            self.ask(f"SET SESSION wait_timeout = {LOCK_SECONDS}")
+            self.ask(f"SET SESSION wait_timeout = {NAMED_LOCK_TIMEOUT_SECONDS}")
             # Make the session writable before taking the lock, because the server's default may be
             # READ ONLY.
             self.ask("SET SESSION TRANSACTION READ WRITE")
             return bool(self.rows(f"SELECT GET_LOCK({name}, {seconds})")[0][0])
         except ServerRefusedError as error:
-            if error.code != _NOT_IN_GALERA:
+            if error.code != _ER_NOT_SUPPORTED_YET:
                 raise
             # Pretend to hold the lock on Galera, which has no named locks; the command refuses such
             # a server later in any case.
@@ -116,14 +116,18 @@ class Server(Client, ServerQueries):
         connected = int(self.rows("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1])
         return connected >= int(self.rows("SELECT @@GLOBAL.max_connections")[0][0])
 
-    def read_only_origin(self, dialect: Dialect) -> str | None:
+    def find_read_only_origin(self, dialect: Dialect) -> str | None:
         """Find the file or command line that has made the server read-only, or return None if that
         is unknown.
         """
         try:
-            rows = self.ask(_MARIADB_ORIGINS if dialect.is_mariadb else _MYSQL_ORIGINS)
+            rows = self.ask(
+                _MARIADB_READ_ONLY_ORIGIN_QUERY
+                if dialect.is_mariadb
+                else _MYSQL_READ_ONLY_ORIGIN_QUERY
+            )
         except ServerRefusedError as error:
-            if not (error.is_unsupported or error.is_denied):
+            if not (error.is_unsupported or error.is_password_rejected):
                 raise
             return None
         for row in rows:

@@ -7,18 +7,18 @@ from typing import Final, Literal, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import Position
-from kingbus.mysql.versions import flavor_of, version_of
+from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.group import Group
+from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.semi_sync import SemiSync
 
-ANSWER_SECONDS: Final = 60
+DEFAULT_SOURCE_TIMEOUT_SECONDS: Final = 60
 """The timeout for each step of the login and for each answer, unless `connect-timeout` is set. It
 equals the default of a replica's `replica_net_timeout`.
 """
 
 GTID: Final = "gtid"
-POSITION: Final = "position"
+POSITION_MODE: Final = "position"
 """The replication mode in which the relay resumes by binlog file and position; in the other mode,
 `GTID`, it resumes by GTID set. See `mode_change` for changing the mode of a relay that already has
 files.
@@ -32,7 +32,7 @@ EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
 """The variables that determine when a server purges its binary log. The seconds have precedence
 over the days. Since 8.0.29, neither applies while the last one is OFF."""
 
-Replication: TypeAlias = Literal["running", "stopped", "configured", "none", "unseen"]
+ReplicationState: TypeAlias = Literal["running", "stopped", "configured", "none", "unseen"]
 """Whether a server replicates from another server.
 
 `stopped` means that replication is set up but not running. `configured` means that the server has
@@ -54,7 +54,7 @@ class SourceSettings:
     """The name of the setting, `log_replica_updates` or `log_slave_updates`, if the source is
     itself a replica and does not log what it applies. Otherwise empty.
     """
-    group: Group | None = None
+    group: ReplicationGroup | None = None
     """The source's replication group, if the user may see it."""
     keeps_seconds: int = 0
     """For how many seconds the source keeps closed binlog files: 0 for forever or unknown, and -1
@@ -93,7 +93,7 @@ class SourceInfo:
     """Whether the source is read-only, so that only replication and administrators can write."""
     variables: Mapping[str, str] = field(default_factory=dict)
     unlogged: str = ""
-    group: Group | None = None
+    group: ReplicationGroup | None = None
     keeps_seconds: int = 0
     has_semi_sync: bool = False
     semi_sync: bool = True
@@ -114,7 +114,7 @@ class SourceInfo:
     """The server's host name, port and data directory, which distinguish a server from its
     clone.
     """
-    replication: Replication = "unseen"
+    replication: ReplicationState = "unseen"
     applied: Position = field(default_factory=lambda: Position({}))
     """How far MariaDB has replicated, perhaps without logging it or before its binary log began."""
 
@@ -126,7 +126,7 @@ class SourceInfo:
     @property
     def flavor(self) -> str:
         """The server's flavor: `mysql` or `mariadb`."""
-        return flavor_of(self.version)
+        return server_flavor_of(self.version)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +160,7 @@ class SpareAccount:
     """
 
 
-def unanswered(address: str) -> SourceInfo:
+def placeholder_source_info(address: str) -> SourceInfo:
     """Build a placeholder `SourceInfo` for a source that has not answered yet."""
     return SourceInfo(
         address=address,
@@ -176,12 +176,12 @@ def unanswered(address: str) -> SourceInfo:
     )
 
 
-def replica_word(info: SourceInfo) -> str:
+def replica_keyword(info: SourceInfo) -> str:
     """Return the keyword that this server uses in its statements: REPLICA or SLAVE."""
-    return "REPLICA" if version_of(info.version).is_mysql_from(8, 0, 22) else "SLAVE"
+    return "REPLICA" if parse_server_version(info.version).is_mysql_at_least(8, 0, 22) else "SLAVE"
 
 
-def kept_seconds(variables: Mapping[str, str]) -> int:
+def expiry_variables_seconds(variables: Mapping[str, str]) -> int:
     """Return for how many seconds a server keeps closed binlog files, according to its expiry
     variables such as `binlog_expire_logs_seconds`.
 
@@ -197,7 +197,7 @@ def kept_seconds(variables: Mapping[str, str]) -> int:
     return 0
 
 
-def warnings_of(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
+def source_setting_warnings(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
     """Return warnings about settings that are allowed, but keep transactions from reaching the
     relay.
     """
@@ -210,7 +210,7 @@ def warnings_of(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
     return (warning,)
 
 
-def owned_set(text: str) -> GtidSet:
+def parse_gtid_owned(text: str) -> GtidSet:
     """Parse `gtid_owned`, which has `#` and a thread id after each number.
 
     Returns an empty set if the text cannot be parsed. A source that waits for the relay then seems
@@ -222,6 +222,6 @@ def owned_set(text: str) -> GtidSet:
         return GtidSet()
 
 
-def is_present(info: SourceInfo, known: ReceiverSession | None) -> bool:
+def is_current_source(info: SourceInfo, known: ReceiverSession | None) -> bool:
     """Return whether this is the server from which the relay last replicated."""
     return known is not None and known.source_uuid.lower() == info.server_uuid.lower()

@@ -10,22 +10,28 @@ from typing import Final, Protocol
 
 from kingbus.binlog.errors import DifferentFileError, SourceError, UnknownFileError
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key
-from kingbus.binlog.mariadb_order import ending_at
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_key
+from kingbus.binlog.mariadb_order import trim_set_to_position
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.group import PRIMARY
-from kingbus.servers.server_info import ANSWER_SECONDS, GTID, POSITION, SourceInfo, is_present
+from kingbus.servers.server_info import (
+    DEFAULT_SOURCE_TIMEOUT_SECONDS,
+    GTID,
+    POSITION_MODE,
+    SourceInfo,
+    is_current_source,
+)
 from kingbus.state.relay_state import RelayState
 
-_FILE_NAME: Final = re.compile(r"[^\0/\\:]{1,500}\.\d{6,20}")
-_EARLIEST: Final = "earliest"
-_NOW: Final = "now"
+_BINLOG_FILE_NAME_PATTERN: Final = re.compile(r"[^\0/\\:]{1,500}\.\d{6,20}")
+_START_FROM_EARLIEST: Final = "earliest"
+_START_FROM_NOW: Final = "now"
 
 
-def config_problem(config: SourceConfig) -> str:
+def source_config_problem(config: SourceConfig) -> str:
     """Return why a source configuration cannot work, or an empty string if it is valid."""
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
@@ -35,50 +41,54 @@ def config_problem(config: SourceConfig) -> str:
         return "semi-sync over a compressed connection is not available yet"
     if config.semi_sync and config.follow not in {"", PRIMARY}:
         return f"semi-sync needs the primary of a group, and follow is {config.follow}"
-    if config.mode not in {"", GTID, POSITION}:
-        return f"mode {config.mode!r} is neither {GTID} nor {POSITION}"
+    if config.mode not in {"", GTID, POSITION_MODE}:
+        return f"mode {config.mode!r} is neither {GTID} nor {POSITION_MODE}"
     if config.compression not in {"", *(each.value for each in Algorithm)}:
         return f"compression {config.compression!r} is neither zlib nor zstd"
     if not config.addresses:
         return "no source address is configured"
-    if config.start_from in {"", _EARLIEST, _NOW}:
+    if config.start_from in {"", _START_FROM_EARLIEST, _START_FROM_NOW}:
         return ""
-    if config.mode == POSITION:
-        if _FILE_NAME.fullmatch(config.start_from) is None:
+    if config.mode == POSITION_MODE:
+        if _BINLOG_FILE_NAME_PATTERN.fullmatch(config.start_from) is None:
             return f"start-from: {config.start_from[:80]!r} is not the name of a binary log file"
     else:
         try:
             start = GtidSet.parse(config.start_from)
         except MalformedGtidSetError as error:
             return f"start-from: {error}"
-        flavor = given_flavor(config)
-        if any(is_key(uuid) != (flavor == MARIADB) for uuid in start.uuids()):
+        flavor = configured_source_flavor(config)
+        if any(is_mariadb_key(uuid) != (flavor == MARIADB) for uuid in start.uuids()):
             return f"start-from: {start} is no GTID set of a {flavor} source"
     return ""
 
 
-def given_flavor(config: SourceConfig) -> str:
+def configured_source_flavor(config: SourceConfig) -> str:
     """Return the flavor that a configuration names or that its start set implies, or "" if neither
     does.
     """
-    if config.flavor or config.mode == POSITION or config.start_from in {"", _EARLIEST, _NOW}:
+    if (
+        config.flavor
+        or config.mode == POSITION_MODE
+        or config.start_from in {"", _START_FROM_EARLIEST, _START_FROM_NOW}
+    ):
         return config.flavor
     try:
         uuids = list(GtidSet.parse(config.start_from).uuids())
     except MalformedGtidSetError:
         return ""
-    return "" if not uuids else MARIADB if is_key(uuids[0]) else MYSQL
+    return "" if not uuids else MARIADB if is_mariadb_key(uuids[0]) else MYSQL
 
 
-def stored_timeout(seconds: float | None) -> int:
+def connect_timeout_for_storage(seconds: float | None) -> int:
     """Convert `connect-timeout` for storing. The default is stored as 0, so that older members
     accept it.
     """
     whole = math.ceil(seconds or 0)
-    return 0 if whole == ANSWER_SECONDS else whole
+    return 0 if whole == DEFAULT_SOURCE_TIMEOUT_SECONDS else whole
 
 
-def changes_mode(state: RelayState, config: SourceConfig) -> bool:
+def changes_replication_mode(state: RelayState, config: SourceConfig) -> bool:
     """Return whether the configuration switches between GTID mode and position mode for a relay
     that already has binlog files.
     """
@@ -90,11 +100,11 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     """Return why the relay's existing binlog files cannot be continued in the configured
     replication mode (GTID or position), or an empty string if they can. See `mode_change`.
     """
-    if not changes_mode(state, config):
+    if not changes_replication_mode(state, config):
         return ""
-    begun, mode = (GTID, POSITION) if config.mode == POSITION else (POSITION, GTID)
+    begun, mode = (GTID, POSITION_MODE) if config.mode == POSITION_MODE else (POSITION_MODE, GTID)
     refusal = f"the relay was started in mode {begun} and cannot continue in mode {mode}"
-    if mode == POSITION or state.flavor == MARIADB or not state.files:
+    if mode == POSITION_MODE or state.flavor == MARIADB or not state.files:
         return refusal
     newest = state.files[-1]
     before = newest.start.previous_gtids
@@ -105,15 +115,15 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     return ""
 
 
-def unfit_flavor(log_flavor: str, config: SourceConfig) -> str:
+def flavor_mismatch_problem(log_flavor: str, config: SourceConfig) -> str:
     """Return an error message if the configured flavor differs from the log's flavor, or else
     "".
     """
     flavor = config.flavor or log_flavor
-    return "" if log_flavor in {"", flavor} else other_flavor(log_flavor, flavor)
+    return "" if log_flavor in {"", flavor} else flavor_mismatch_message(log_flavor, flavor)
 
 
-def other_flavor(log_flavor: str, flavor: str) -> str:
+def flavor_mismatch_message(log_flavor: str, flavor: str) -> str:
     """Format the error message for a source whose flavor differs from the log's flavor."""
     return (
         f"this cluster relays a {log_flavor} source and cannot continue with a {flavor} source; "
@@ -123,28 +133,28 @@ def other_flavor(log_flavor: str, flavor: str) -> str:
 
 def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
     """Return the transactions that an empty relay treats as executed and purged when it starts."""
-    if config.mode == POSITION:
+    if config.mode == POSITION_MODE:
         return GtidSet()
-    if config.start_from in {"", _EARLIEST}:
+    if config.start_from in {"", _START_FROM_EARLIEST}:
         return info.gtid_purged.copy()
-    if starts_now(config):
-        return ending_at(info.gtid_executed, info.position).copy()
+    if starts_from_now(config):
+        return trim_set_to_position(info.gtid_executed, info.position).copy()
     return GtidSet.parse(config.start_from)
 
 
-def starts_now(config: SourceConfig) -> bool:
+def starts_from_now(config: SourceConfig) -> bool:
     """Return whether an empty relay starts after all transactions that the source has now."""
-    return config.start_from == _NOW
+    return config.start_from == _START_FROM_NOW
 
 
 class BinlogFileQueries(Protocol):
-    """The queries about the source's binlog files that `start_file` needs."""
+    """The queries about the source's binlog files that `choose_start_binlog_file` needs."""
 
-    async def newest_end(self) -> tuple[str, int]: ...
+    async def newest_binlog_end(self) -> tuple[str, int]: ...
     async def begins_empty(self) -> bool: ...
 
 
-async def start_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
+async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
     """Return the source's file at which an empty relay starts: a name, "" for the oldest, or None
     to use GTIDs.
 
@@ -152,15 +162,19 @@ async def start_file(config: SourceConfig, source: BinlogFileQueries) -> str | N
     being written. With GTIDs the relay starts by file name only to get the empty files of a new
     source too.
     """
-    is_earliest = config.start_from in {"", _EARLIEST}
-    if config.mode != POSITION:
+    is_earliest = config.start_from in {"", _START_FROM_EARLIEST}
+    if config.mode != POSITION_MODE:
         return "" if is_earliest and await source.begins_empty() else None
     if is_earliest:
         return ""
-    return (await source.newest_end())[0] if config.start_from == _NOW else config.start_from
+    return (
+        (await source.newest_binlog_end())[0]
+        if config.start_from == _START_FROM_NOW
+        else config.start_from
+    )
 
 
-def fatal_in_position_mode(error: SourceError) -> SourceError | MissingTransactionsError:
+def make_missing_file_fatal(error: SourceError) -> SourceError | MissingTransactionsError:
     """Turn the error for a binlog file that the source has lost or replaced into a fatal error,
     because without GTIDs the relay cannot find another place to resume. Other errors are returned
     unchanged.
@@ -173,7 +187,7 @@ def fatal_in_position_mode(error: SourceError) -> SourceError | MissingTransacti
     )
 
 
-def reported_address(
+def address_to_report_to_source(
     servers: Mapping[int, ServerConfig], member: int, *, hostname: str, source: str
 ) -> tuple[str, int]:
     """Return the host and port that the relay reports to the source, like report_host and
@@ -207,7 +221,7 @@ class SessionPlan:
     """The GTID set to start from. It is used only while the relay is empty."""
 
 
-def plan_session(
+def plan_replication_session(
     state: RelayState, config: SourceConfig, info: SourceInfo, *, new_epoch: bool
 ) -> SessionPlan:
     """Plan a replication session with a server that has been accepted as the source.
@@ -216,7 +230,7 @@ def plan_session(
     UUID has changed, if the source shows a different file under a known name, and after an accepted
     gap.
     """
-    goes_on = is_present(info, state.source) and not new_epoch and not state.accepted_gap
+    goes_on = is_current_source(info, state.source) and not new_epoch and not state.accepted_gap
     return SessionPlan(
         epoch=state.epoch if goes_on else state.epoch + 1, start_set=start_set(config, info)
     )

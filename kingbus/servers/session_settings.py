@@ -16,7 +16,7 @@ from typing import Final
 from kingbus.mysql.constants import ServerStatus
 from kingbus.servers.wire.driver import Parts
 
-_END_TRANSACTION: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
+_END_TRANSACTION_SQL: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
 """The statement that rolls back a transaction which `init_connect` has opened, whatever
 `completion_type` is.
 
@@ -25,11 +25,11 @@ just logging in.
 """
 
 
-def _at_least(name: str, seconds: int) -> str:
+def _minimum_timeout_assignment(name: str, seconds: int) -> str:
     return f"{name} = CAST(GREATEST(@@SESSION.{name}, {seconds}) AS UNSIGNED)"
 
 
-_VARIABLES: Final = (
+_SESSION_VARIABLE_ASSIGNMENTS: Final = (
     # Always set autocommit, because the server's greeting may say that it is on although it is off.
     "autocommit = 1",
     "completion_type = 0",
@@ -46,12 +46,12 @@ _VARIABLES: Final = (
     "unique_checks = 1",
     "time_zone = '+00:00'",
     "lc_messages = 'en_US'",
-    _at_least("wait_timeout", 28800),
-    _at_least("lock_wait_timeout", 60),
-    _at_least("net_read_timeout", 30),
-    _at_least("net_write_timeout", 60),
+    _minimum_timeout_assignment("wait_timeout", 28800),
+    _minimum_timeout_assignment("lock_wait_timeout", 60),
+    _minimum_timeout_assignment("net_read_timeout", 30),
+    _minimum_timeout_assignment("net_write_timeout", 60),
 )
-_OF_SOME_VERSIONS: Final = (
+_VERSION_SPECIFIC_ASSIGNMENTS: Final = (
     # These versioned comments apply each setting only where it exists. MariaDB skips the comments
     # that name MySQL 5.7 or later.
     "/*!50708 , max_execution_time = 0 */",
@@ -60,8 +60,13 @@ _OF_SOME_VERSIONS: Final = (
     "/*M!100300 , idle_transaction_timeout = 0, idle_readonly_transaction_timeout = 0 */",
     "/*M!100300 , idle_write_transaction_timeout = 0 */",
 )
-_SET_VARIABLES: Final = f"SET SESSION {', '.join(_VARIABLES)} {' '.join(_OF_SOME_VERSIONS)}"
-_SET_TRANSACTIONS: Final = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE"
+_SET_SESSION_VARIABLES_SQL: Final = (
+    f"SET SESSION {', '.join(_SESSION_VARIABLE_ASSIGNMENTS)} "
+    f"{' '.join(_VERSION_SPECIFIC_ASSIGNMENTS)}"
+)
+_SET_TRANSACTION_MODE_SQL: Final = (
+    "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE"
+)
 """The statement that sets the isolation level and makes the session writable. A server that kingbus
 has made read-only may start new sessions as READ ONLY, but kingbus must still administer it.
 """
@@ -73,7 +78,7 @@ def set_up_session(connection: Parts) -> None:
     """
     # Send a statement before checking for an open transaction, because only a statement's answer
     # shows whether `init_connect` has opened one.
-    connection.query(_SET_TRANSACTIONS)
+    connection.query(_SET_TRANSACTION_MODE_SQL)
     if connection.server_status & ServerStatus.IN_TRANS:
-        connection.query(_END_TRANSACTION)
-    connection.query(_SET_VARIABLES)
+        connection.query(_END_TRANSACTION_SQL)
+    connection.query(_SET_SESSION_VARIABLES_SQL)

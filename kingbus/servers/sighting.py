@@ -10,15 +10,15 @@ from typing import Any, Final
 
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.identity import identity_of
-from kingbus.state.suspects import Shutdown, Sighting
-from kingbus.texts import plain
+from kingbus.state.identity import derive_server_identity
+from kingbus.state.suspects import ServerObservation, Shutdown
+from kingbus.texts import escape_and_truncate
 
-_FILTERS: Final = (
+_REPLICATION_FILTER_VARIABLES: Final = (
     *("replicate_do_db", "replicate_do_table", "replicate_wild_do_table", "replicate_rewrite_db"),
     *("replicate_ignore_db", "replicate_ignore_table", "replicate_wild_ignore_table"),
 )
-_SKIPS: Final = {
+_APPLIER_SKIP_VARIABLES: Final = {
     "replica_skip_errors": "slave_skip_errors",
     "replica_exec_mode": "slave_exec_mode",
     "sql_replica_skip_counter": "sql_slave_skip_counter",
@@ -26,38 +26,48 @@ _SKIPS: Final = {
 """The variables that make the applier skip errors or transactions, by new and old name. Some
 versions have both.
 """
-_SKIPS_NOTHING: Final = frozenset(("", "OFF", "STRICT", "0"))
-_DURABLE: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
+_NO_SKIP_VALUES: Final = frozenset(("", "OFF", "STRICT", "0"))
+_DURABLE_FLUSH_VALUES: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
 """The values of the flush settings with which each commit is synced. Only MariaDB has the value
 3.
 """
-VARIABLES: Final = (*_FILTERS, *_SKIPS, *_SKIPS.values(), *_DURABLE, "log_bin")
+ROW_LOSS_VARIABLES: Final = (
+    *_REPLICATION_FILTER_VARIABLES,
+    *_APPLIER_SKIP_VARIABLES,
+    *_APPLIER_SKIP_VARIABLES.values(),
+    *_DURABLE_FLUSH_VALUES,
+    "log_bin",
+)
 
-_FILES_MAX: Final = 200
+_EXAMINED_BINLOG_FILES_MAX: Final = 200
 """How many binary log files are examined, from the newest back, to see how the server stopped."""
-_HEADER_BYTES: Final = 19
-_ROTATE_BYTES: Final = _HEADER_BYTES + 8
+_EVENT_HEADER_BYTES: Final = 19
+_ROTATE_EVENT_BASE_BYTES: Final = _EVENT_HEADER_BYTES + 8
 """The size of a ROTATE event without the next file's name and without a checksum."""
 _CHECKSUM_BYTES: Final = 4
-_ENCRYPTION_BYTES: Final = 512
+_ENCRYPTION_HEADER_BYTES: Final = 512
 """The size of an encrypted binlog file's header, which MySQL counts in the file's size but not in
 positions.
 """
 _SETTINGS_CHARS_MAX: Final = 200
 
 
-def filters_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+def list_replication_filters(variables: Mapping[str, str]) -> tuple[str, ...]:
     """List MariaDB's replication filters. MySQL shows its filters only in the replica status."""
-    return tuple(f"{name}={variables[name]}" for name in _FILTERS if variables.get(name))
+    return tuple(
+        f"{name}={variables[name]}" for name in _REPLICATION_FILTER_VARIABLES if variables.get(name)
+    )
 
 
-def skips_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+def list_applier_skip_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
     """List the settings with which the applier skips errors or transactions."""
-    names = (new if new in variables else old for new, old in _SKIPS.items())
-    return tuple(f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _SKIPS_NOTHING)
+    names = (new if new in variables else old for new, old in _APPLIER_SKIP_VARIABLES.items())
+    return tuple(
+        f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _NO_SKIP_VALUES
+    )
 
 
-def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+def list_non_durable_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
     """List the settings with which a crash can separate the tables from the binary log.
 
     A server without a binary log stores its GTIDs in the same transaction as the rows. It may lose
@@ -65,8 +75,10 @@ def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
     """
     if variables.get("log_bin") == "OFF":
         return ()
-    found = ((name, variables.get(name, "1")) for name in _DURABLE)
-    return tuple(f"{name}={value}" for name, value in found if value not in _DURABLE[name])
+    found = ((name, variables.get(name, "1")) for name in _DURABLE_FLUSH_VALUES)
+    return tuple(
+        f"{name}={value}" for name, value in found if value not in _DURABLE_FLUSH_VALUES[name]
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,11 +97,11 @@ class RowLossSigns:
     """The replication channels that bring the source's data."""
     are_links_hidden: bool = False
 
-    def sighting(self) -> Sighting:
+    def sighting(self) -> ServerObservation:
         filters = [each for link in self.links for each in link.filters] or self.filters
         omissions = _join_settings([*filters, *self.skips])
         is_known = self.links or (self.are_links_hidden and omissions)
-        return Sighting(
+        return ServerObservation(
             identity=self.uuid,
             address=self.address,
             started=self.started,
@@ -99,30 +111,32 @@ class RowLossSigns:
 
 
 def _join_settings(settings: Iterable[str]) -> str:
-    return plain(", ".join(settings), _SETTINGS_CHARS_MAX)
+    return escape_and_truncate(", ".join(settings), _SETTINGS_CHARS_MAX)
 
 
-def read_signs(reader: ServerQueries, address: str) -> RowLossSigns:
+def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
     """Read a server's filters, skip and flush settings, and the replication channels that the
     account may see.
     """
-    variables = reader.variables((*VARIABLES, "server_uuid", "server_id"))
+    variables = reader.variables((*ROW_LOSS_VARIABLES, "server_uuid", "server_id"))
     is_mariadb = "server_uuid" not in variables
     words = ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE")
-    rows = reader.first_allowed(*(f"SHOW {each} STATUS" for each in words))
+    rows = reader.run_first_accepted_statement(*(f"SHOW {each} STATUS" for each in words))
     return RowLossSigns(
         address=address,
-        uuid=identity_of(variables.get("server_uuid", ""), int(variables["server_id"])),
+        uuid=derive_server_identity(variables.get("server_uuid", ""), int(variables["server_id"])),
         started=reader.started(),
-        filters=filters_in(variables),
-        skips=skips_in(variables),
-        lax_flushing=lax_flushing_in(variables),
+        filters=list_replication_filters(variables),
+        skips=list_applier_skip_settings(variables),
+        lax_flushing=list_non_durable_settings(variables),
         links=[ReplicaStatus.of(row) for row in rows or ()],
         are_links_hidden=rows is None,
     )
 
 
-def with_binlog(reader: ServerQueries, sighting: Sighting, *, since: str | None) -> Sighting:
+def add_binlog_evidence(
+    reader: ServerQueries, sighting: ServerObservation, *, since: str | None
+) -> ServerObservation:
     """Add the newest binlog file's name to an observation of a server, and optionally how the
     server was shut down, so that a crash can be detected.
 
@@ -130,14 +144,14 @@ def with_binlog(reader: ServerQueries, sighting: Sighting, *, since: str | None)
     unknown, or None if the shutdown does not matter. Anything that the account may not see is left
     out.
     """
-    files = reader.first_allowed("SHOW BINARY LOGS")
+    files = reader.run_first_accepted_statement("SHOW BINARY LOGS")
     if not files:
         return sighting
-    shutdown = None if since is None else _shutdown(reader, files, since)
+    shutdown = None if since is None else _classify_past_shutdowns(reader, files, since)
     return replace(sighting, binlog=str(files[-1]["Log_name"]), shutdown=shutdown)
 
 
-def _shutdown(
+def _classify_past_shutdowns(
     reader: ServerQueries, files: Sequence[Mapping[str, Any]], since: str
 ) -> Shutdown | None:
     """Find out how the server's earlier runs ended, or return None if that cannot be examined.
@@ -152,19 +166,21 @@ def _shutdown(
         # its start and block commits meanwhile.
         return None
     names = [str(each["Log_name"]) for each in files]
-    if _event_type(reader, names[-1], 4) is None:
+    if _read_event_type_at(reader, names[-1], 4) is None:
         return None
     # Examine all files if `since` is still the newest file. Each server start begins a new file, so
     # a rewind must have restarted the numbering.
     first = names.index(since) if since in names[:-1] else 0
     has_stopped = False
-    for index in reversed(range(max(first, len(names) - 1 - _FILES_MAX), len(names) - 1)):
+    for index in reversed(
+        range(max(first, len(names) - 1 - _EXAMINED_BINLOG_FILES_MAX), len(names) - 1)
+    ):
         end = int(files[index]["File_size"]) - checksum
-        end -= _ENCRYPTION_BYTES if files[index].get("Encrypted") == "Yes" else 0
-        rotation = end - _ROTATE_BYTES - len(names[index + 1].encode())
-        if _event_type(reader, names[index], rotation) == "Rotate":
+        end -= _ENCRYPTION_HEADER_BYTES if files[index].get("Encrypted") == "Yes" else 0
+        rotation = end - _ROTATE_EVENT_BASE_BYTES - len(names[index + 1].encode())
+        if _read_event_type_at(reader, names[index], rotation) == "Rotate":
             continue
-        if _event_type(reader, names[index], end - _HEADER_BYTES) != "Stop":
+        if _read_event_type_at(reader, names[index], end - _EVENT_HEADER_BYTES) != "Stop":
             # Ignore a crash before the last orderly shutdown if there is no earlier observation
             # (`since`), because that crash may be years old.
             return "last-orderly" if has_stopped and not since else "crash"
@@ -172,11 +188,17 @@ def _shutdown(
     if not has_stopped:
         return "unproven"
     is_covered = since in names or names[0].endswith(".000001")
-    return "orderly" if is_covered and len(names) - first <= _FILES_MAX else "last-orderly"
+    return (
+        "orderly"
+        if is_covered and len(names) - first <= _EXAMINED_BINLOG_FILES_MAX
+        else "last-orderly"
+    )
 
 
-def _event_type(reader: ServerQueries, file: str, position: int) -> str | None:
+def _read_event_type_at(reader: ServerQueries, file: str, position: int) -> str | None:
     """Return the type of the event at a position; None if no event begins there."""
     name = file.replace("'", "''")
-    rows = reader.first_allowed(f"SHOW BINLOG EVENTS IN '{name}' FROM {position} LIMIT 1")
+    rows = reader.run_first_accepted_statement(
+        f"SHOW BINLOG EVENTS IN '{name}' FROM {position} LIMIT 1"
+    )
     return str(rows[0]["Event_type"]) if rows else None

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.answers import AnswerReader, query_command, result_of
+from kingbus.mysql.answers import AnswerReader, encode_query_command, result_of
 from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import MySQLError, ProtocolError
 from kingbus.mysql.packet import encode_payload
@@ -21,7 +21,7 @@ BLOCK_BYTES: Final = 512 << 10
 """The most bytes that are read at once, and thus the most of a result that a session holds in
 memory.
 """
-_PIECE_BYTES: Final = 64 << 10
+_SOCKET_RECV_BYTES: Final = 64 << 10
 _SEND_SECONDS_MAX: Final = 3600.0
 """The timeout for sending a command. It is long because a source does not read while it works on an
 earlier statement.
@@ -37,7 +37,7 @@ def set_short_keepalive(connection: socket.socket | trio.socket.SocketType) -> N
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-class StatementLink:
+class PassThroughConnection:
     """A non-blocking connection to the source that carries one client's statements.
 
     One task may send while another receives, and both raise SourceUnreachableError. `seconds` is
@@ -70,7 +70,7 @@ class StatementLink:
             return 0.0
         return trio.current_time() - max(self._listens_since, self._sent_at)
 
-    def _lost(self, reason: object) -> SourceUnreachableError:
+    def _connection_lost_error(self, reason: object) -> SourceUnreachableError:
         return SourceUnreachableError(f"{self.address}: connection lost ({reason})")
 
     async def send(self, command: bytes) -> None:
@@ -84,12 +84,12 @@ class StatementLink:
                 except (BlockingIOError, ssl.SSLWantWriteError):
                     pass
                 except OSError as error:
-                    raise self._lost(error) from error
+                    raise self._connection_lost_error(error) from error
                 if not rest:
                     self._is_sending = False
                     return
                 await trio.lowlevel.wait_writable(self._socket)
-        raise self._lost("it accepts no data")
+        raise self._connection_lost_error("it accepts no data")
 
     async def receive(self) -> bytes:
         """Wait for data from the source, and return up to about `BLOCK_BYTES`. There is no timeout,
@@ -113,7 +113,7 @@ class StatementLink:
         pieces: list[bytes] = []
         size, reason = 0, "the source has closed it"
         try:
-            while size < BLOCK_BYTES and (piece := self._socket.recv(_PIECE_BYTES)):
+            while size < BLOCK_BYTES and (piece := self._socket.recv(_SOCKET_RECV_BYTES)):
                 pieces.append(piece)
                 size += len(piece)
         except (BlockingIOError, ssl.SSLWantReadError):
@@ -121,7 +121,7 @@ class StatementLink:
         except OSError as error:
             reason = str(error)
         if reason and not pieces:
-            raise self._lost(reason)
+            raise self._connection_lost_error(reason)
         return b"".join(pieces)
 
     async def ask(self, command: bytes | str) -> ResultSet | None:
@@ -129,7 +129,9 @@ class StatementLink:
         MySQLError.
         """
         return result_of(
-            await self.exchange(query_command(command) if isinstance(command, str) else command)
+            await self.exchange(
+                encode_query_command(command) if isinstance(command, str) else command
+            )
         )
 
     async def exchange(self, command: bytes) -> list[bytes]:
@@ -147,7 +149,7 @@ class StatementLink:
                 while not reader.feed(data):
                     data = await self.receive()
             except ProtocolError as error:
-                raise self._lost(error.message) from error
+                raise self._connection_lost_error(error.message) from error
             except MySQLError:
                 self.is_asking = False
                 raise
@@ -155,9 +157,9 @@ class StatementLink:
             if reader.status is not None:
                 self.status = reader.status
             return reader.payloads
-        raise self.too_slow()
+        raise self.answer_timeout_error()
 
-    def too_slow(self) -> SourceUnreachableError:
+    def answer_timeout_error(self) -> SourceUnreachableError:
         """Build the error for an answer that has not arrived within `seconds`."""
         return SourceUnreachableError(f"{self.address}: no answer within {self.seconds:.0f} s")
 

@@ -11,8 +11,8 @@ from kingbus.servers import expiry
 from kingbus.servers.questions import SourceQueries
 from kingbus.servers.semi_sync import SemiSync
 
-_VARIABLES: Final = (
-    *expiry.VARIABLES,
+_SURVEYED_VARIABLES: Final = (
+    *expiry.BINLOG_RETENTION_VARIABLES,
     "binlog_checksum",
     "binlog_format",
     "binlog_row_image",
@@ -24,11 +24,11 @@ _VARIABLES: Final = (
     "log_slave_updates",
     "sync_binlog",
 )
-_FILTERS: Final = ("binlog_do_db", "binlog_ignore_db")
+_BINLOG_FILTER_COLUMNS: Final = ("binlog_do_db", "binlog_ignore_db")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Survey:
+class SourceSurvey:
     """The settings, replicas and binlog filters of a source, which `kingbus source check` examines
     before the source is configured.
     """
@@ -48,19 +48,19 @@ class Survey:
     semi_sync: SemiSync | None = None
 
 
-def ask_survey(questions: SourceQueries) -> Survey:
+def read_source_survey(questions: SourceQueries) -> SourceSurvey:
     """Read the settings, replicas and filters of a source for an operator's check. This call
     blocks.
     """
-    variables = questions.variables(_VARIABLES)
+    variables = questions.variables(_SURVEYED_VARIABLES)
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
-    replicas = questions.first_allowed("SHOW REPLICAS", "SHOW SLAVE HOSTS")
-    written = questions.first_allowed("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
+    replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
+    written = questions.run_first_accepted_statement("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
     retention = questions.rds_hours()
-    return Survey(
+    return SourceSurvey(
         variables=variables,
         encryption=str(encryption[0][1]) if encryption else "",
-        replicas=None if replicas is None else _addresses(replicas),
+        replicas=None if replicas is None else _replica_addresses_by_id(replicas),
         filters=None if written is None else binlog_filters(written),
         is_rds=retention is not None or expiry.is_rds(variables),
         rds_retention=retention,
@@ -68,7 +68,7 @@ def ask_survey(questions: SourceQueries) -> Survey:
     )
 
 
-def _addresses(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
+def _replica_addresses_by_id(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
     named = ({name.lower(): value for name, value in row.items()} for row in rows)
     return {int(row["server_id"]): f"{row['host']}:{row['port']}" for row in named}
 
@@ -79,5 +79,5 @@ def binlog_filters(rows: Sequence[dict[str, Any]]) -> dict[str, str]:
         name.lower(): str(value)
         for row in rows
         for name, value in row.items()
-        if value and name.lower() in _FILTERS
+        if value and name.lower() in _BINLOG_FILTER_COLUMNS
     }

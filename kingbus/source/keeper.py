@@ -14,9 +14,13 @@ from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor import safety
-from kingbus.source.monitor.safety import Safety
-from kingbus.source.status import SessionFacts, lag_of, semi_sync_guarantee
-from kingbus.state.instances import note_writable
+from kingbus.source.monitor.safety import CommitSafety
+from kingbus.source.status import (
+    SessionSnapshot,
+    assess_semi_sync_guarantee,
+    compute_relay_lag_seconds,
+)
+from kingbus.state.instances import record_source_writable
 
 
 class SafetyRecorder:
@@ -29,7 +33,7 @@ class SafetyRecorder:
         records: SourceRecords,
         config: SourceConfig,
         *,
-        facts: Callable[[], SessionFacts],
+        facts: Callable[[], SessionSnapshot],
         clock: Callable[[], float],
         is_on: bool,
     ) -> None:
@@ -56,16 +60,18 @@ class SafetyRecorder:
             if incident != self._incident:
                 choice.incident = incident
             if choice.address == session.address and not session.read_only:
-                note_writable(choice)
-                _store(choice, self._safety(Safety.of(choice), session))
+                record_source_writable(choice)
+                _store(choice, self._assess_commit_safety(CommitSafety.of(choice), session))
 
         await self._records.amend(change)
         self._incident = incident
 
-    def _safety(self, before: Safety, session: SessionFacts) -> Safety:
+    def _assess_commit_safety(self, before: CommitSafety, session: SessionSnapshot) -> CommitSafety:
         if not self._config.semi_sync:
-            return safety.without_semi_sync(before, seconds_behind=lag_of(session, self._clock()))
-        holds, broken = semi_sync_guarantee(session)
+            return safety.assess_safety_when_async(
+                before, seconds_behind=compute_relay_lag_seconds(session, self._clock())
+            )
+        holds, broken = assess_semi_sync_guarantee(session)
         now = trio.current_time()
         if broken is not None:
             self._holds_since = None
@@ -79,12 +85,14 @@ class SafetyRecorder:
         states = [pulse.semi_sync for pulse in session.pulses[-2:] if pulse.semi_sync]
         counts = [each.acknowledged for each in states if each.clients <= each.needed]
         was_acknowledged = len(counts) > 1 and counts[1] > counts[0]
-        return safety.with_semi_sync(
+        return safety.assess_safety_with_semi_sync(
             before, holds=holds, breach=broken, has_caught_up=was_quiet or was_acknowledged
         )
 
 
-async def note_start(records: SourceRecords, config: SourceConfig, info: SourceInfo) -> None:
+async def record_semi_sync_off_at_start(
+    records: SourceRecords, config: SourceConfig, info: SourceInfo
+) -> None:
     """Record that commits are not safe if a session begins at a writable source without semi-sync.
 
     A restart may have switched semi-sync off, and the source may die before the first poll would
@@ -95,17 +103,19 @@ async def note_start(records: SourceRecords, config: SourceConfig, info: SourceI
         return
     off = SemiSync(word="", settings={}) if info.has_semi_sync else None
     broken = unsafe_commits_problem(info.address, off, others=0)
-    found = safety.with_semi_sync(Safety(), holds=False, breach=broken, has_caught_up=False)
+    found = safety.assess_safety_with_semi_sync(
+        CommitSafety(), holds=False, breach=broken, has_caught_up=False
+    )
     await records.amend(lambda choice: _store(choice, found))
 
 
-async def note_error(records: SourceRecords) -> None:
+async def record_safety_after_error(records: SourceRecords) -> None:
     """Update the record of commit safety after the receiver has stopped pulling from a source that
     is still alive.
     """
     if records.keeps_promotions:
-        await records.amend(lambda choice: _store(choice, safety.after_error(choice)))
+        await records.amend(lambda choice: _store(choice, safety.assess_safety_after_error(choice)))
 
 
-def _store(choice: SourceChoice, found: Safety) -> None:
+def _store(choice: SourceChoice, found: CommitSafety) -> None:
     choice.is_safe, choice.unsafe = found.is_safe, found.unsafe

@@ -37,12 +37,12 @@ import trio
 
 from kingbus import log, metrics
 from kingbus.backoff import Backoff
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.binlog.errors import ChecksumMismatchError, ReplacedAtSourceError, SourceError
 from kingbus.binlog.ingest import BATCH_BYTES
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import LOGIN_REFUSALS, RESERVE_FULL, Problem
+from kingbus.problems import LOGIN_REFUSAL_CODES, RESERVE_FULL_TEXT, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node
 from kingbus.security.secrets import ClusterSecret
@@ -51,27 +51,32 @@ from kingbus.servers.errors import SourceRefusedError, SourceUnfitError, SourceU
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import Candidates
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.history import HistoryDiffersError, problem_of
+from kingbus.source.choice.history import HistoryDiffersError, divergence_to_problem
 from kingbus.source.choice.inquiry import Connect, ExaminationResult, Identity, Inquiry
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.keeper import note_error
-from kingbus.source.monitor.group_role import OtherMemberError
+from kingbus.source.keeper import record_safety_after_error
+from kingbus.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.source.monitor.lapses import AsyncCommitTracker
-from kingbus.source.monitor.monitor import Monitor, PollIntervals, SessionState, divergence
+from kingbus.source.monitor.monitor import (
+    Monitor,
+    PollIntervals,
+    SessionState,
+    build_divergence_problem,
+)
 from kingbus.source.monitor.watch import SemiSyncInstalledError
-from kingbus.source.sessions import NotPulledError, RetryPlan, Sessions
-from kingbus.source.spare import SILENT_SECONDS, SpareConnections
+from kingbus.source.sessions import RetryPlan, ServerNotUsableError, Sessions
+from kingbus.source.spare import PING_TIMEOUT_SECONDS, SpareConnections
 from kingbus.source.status import (
     Outcome,
     ReceiverStatus,
     StatusContext,
+    derive_receiver_status,
     quiet_at,
     seconds_behind,
-    status_of,
 )
 from kingbus.source.stream.pump import ReserveFullError
 from kingbus.state.command import COMMAND_VERSION
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
 _log = log.get_logger("receiver")
 
@@ -223,7 +228,7 @@ class Receiver:
             problems=tuple(self._monitor.problems()),
             reasons=tuple(self._monitor.reasons()),
         )
-        return status_of(self._outcome, self._sessions.facts(), around)
+        return derive_receiver_status(self._outcome, self._sessions.facts(), around)
 
     def last_poll(self, address: str) -> ExaminationResult | None:
         """Return the monitor's latest result for a configured address other than the source's."""
@@ -246,7 +251,8 @@ class Receiver:
             read_only=session.read_only,
             is_rejecting=self._outcome.code not in {None, Code.UNREACHABLE, Code.SOURCE},
             has_error=self._outcome.status == "error" and not self._unanswered,
-            is_refused=self._outcome.status == "error" and self._outcome.fault in LOGIN_REFUSALS,
+            is_refused=self._outcome.status == "error"
+            and self._outcome.fault in LOGIN_REFUSAL_CODES,
         )
 
     def unseen_seconds(self) -> float:
@@ -285,7 +291,7 @@ class Receiver:
         """
         return seconds_behind(self._outcome, self._sessions.facts(), self._clock())
 
-    def _is_chosen(self, server_uuid: str) -> bool:
+    def _is_current_source(self, server_uuid: str) -> bool:
         config = self._relay.state.source_config
         return config is None or self.records.choice(config).server_uuid in {"", server_uuid}
 
@@ -295,10 +301,10 @@ class Receiver:
             # Keep reporting a diverged history while the source does not answer, because the
             # operator has to know what it lost.
             differs = self.records.differing().get(source.source_uuid)
-            if differs is not None and self._is_chosen(source.source_uuid):
+            if differs is not None and self._is_current_source(source.source_uuid):
                 status = "error" if status == "connecting" else status
-                error, stop = HistoryDiffersError(differs).explain(), problem_of(differs)
-        error = for_channel(error, self._channel_name)
+                error, stop = HistoryDiffersError(differs).explain(), divergence_to_problem(differs)
+        error = add_channel_option(error, self._channel_name)
         if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
@@ -310,15 +316,15 @@ class Receiver:
         for state in metrics.RECEIVER_STATES:
             self._metrics.status(state).set(state == status)
 
-    def _note_code(self, code: Code | None) -> None:
+    def _record_decision_code(self, code: Code | None) -> None:
         self._outcome = replace(self._outcome, code=code)
 
     # -- failover to another source ---------------------------------------------------------
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Suspend pulling while this context is active. Use `halted` to wait until the receiver has
-        stopped.
+        """Suspend pulling while this context is active. Use `wait_until_suspended` to wait until
+        the receiver has stopped.
         """
         self._holds += 1
         self._looking.cancel()
@@ -328,18 +334,18 @@ class Receiver:
             self._holds -= 1
             self._looking.cancel()
 
-    def note_made_writable(self, address: str) -> None:
+    def record_database_damage(self, address: str) -> None:
         """Record that a promotion has made the source at `address` writable."""
-        self._monitor.at(address).note_made_writable()
+        self._monitor.at(address).record_database_damage()
 
-    def note_return(self) -> None:
+    def reconnect_if_source_was_down(self) -> None:
         """Reconnect at once because the source's address answers again, and applications may be
         waiting for the relay.
         """
         if self._unanswered:
             self._pausing.cancel()
 
-    async def halted(self) -> None:
+    async def wait_until_suspended(self) -> None:
         """Wait until the receiver, suspended by `held`, has stopped proposing Raft log entries.
         Earlier proposals may still be applied later.
         """
@@ -359,10 +365,10 @@ class Receiver:
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
-                self.records.forget_choice()
+                self.records.drop_unlogged_source_choice()
                 self._sessions.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._lead)
+                    nursery.start_soon(self._run_while_leader)
                     await self._node.leadership.wait_lost(term)
                     nursery.cancel_scope.cancel()
                 self._set_status("stopped")
@@ -373,7 +379,7 @@ class Receiver:
         """
         await self._sessions.handoff.ended()
 
-    async def _lead(self) -> None:
+    async def _run_while_leader(self) -> None:
         while True:
             config = self._relay.state.source_config
             if config is None or not config.started or self._holds:
@@ -383,13 +389,13 @@ class Receiver:
             self._halted = trio.Event()
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._pull_from_each_choice, config)
+                    nursery.start_soon(self._replicate_from_chosen_sources, config)
                     nursery.start_soon(self._monitor.run, config)
-                    nursery.start_soon(self._notice_silence)
+                    nursery.start_soon(self._watch_for_missing_heartbeats)
                     await self._wait_for_change(config)
                     nursery.cancel_scope.cancel()
             finally:
-                self._note_code(None)
+                self._record_decision_code(None)
                 self._halted.set()
 
     async def _wait_for_change(self, config: SourceConfig | None) -> None:
@@ -404,10 +410,10 @@ class Receiver:
                     return
                 config, self._expected = present, None
             changed = self._changed()
-            with trio.move_on_at(next_beat(POLL_SECONDS)) as self._looking:
+            with trio.move_on_at(next_aligned_time(POLL_SECONDS)) as self._looking:
                 await changed.wait()
 
-    async def _notice_silence(self) -> None:
+    async def _watch_for_missing_heartbeats(self) -> None:
         """Show a source without heartbeats as `connecting`, so that it does not seem up to date."""
         while True:
             left = self._timings.silent - self._sessions.silent_seconds
@@ -415,22 +421,26 @@ class Receiver:
             if self._outcome.is_running:
                 self._heard_at = trio.current_time() - self._sessions.silent_seconds
             if self._outcome.is_running and self._sessions.silent_seconds >= self._timings.silent:
-                self._note_code(Code.UNREACHABLE)
+                self._record_decision_code(Code.UNREACHABLE)
                 self._set_status("connecting")
                 self._monitor.wake()
                 await self._replace_lost_dump()
 
     async def _replace_lost_dump(self) -> None:
         """Connect again if only the dump is silent, as when a firewall has dropped its state."""
-        with trio.move_on_after(SILENT_SECONDS):
+        with trio.move_on_after(PING_TIMEOUT_SECONDS):
             is_answered = await self.spare.is_read_only() is not None
             # A dump that has not reached the end of the binary log may be silent merely because the
             # source is reading its files.
-            if is_answered and self._sessions.has_been_live and not self._outcome.is_running:
+            if (
+                is_answered
+                and self._sessions.has_reached_binlog_end
+                and not self._outcome.is_running
+            ):
                 _log.warning("connecting again", reason="only the dump is silent", **self._named)
                 self._pulling.cancel()
 
-    async def _pull_from_each_choice(self, config: SourceConfig) -> None:
+    async def _replicate_from_chosen_sources(self, config: SourceConfig) -> None:
         """Pull from the chosen source, and start again whenever the monitor chooses another
         source.
         """
@@ -438,10 +448,10 @@ class Receiver:
         self.records.forget_differences()
         while True:
             with trio.CancelScope() as self._pulling:
-                await self._pull(config)
+                await self._run_sessions_with_retries(config)
             self._monitor.forget()
 
-    async def _pull(self, config: SourceConfig) -> None:
+    async def _run_sessions_with_retries(self, config: SourceConfig) -> None:
         """Run one session after another with the chosen source, pausing according to each session's
         error.
         """
@@ -450,24 +460,24 @@ class Receiver:
         fatal_backoff = Backoff(timings.operator_retry, timings.fatal_retry_max)
         self._sessions.retry = RetryPlan()
         self._failures = self._unanswered = 0
-        self._note_code(None)
+        self._record_decision_code(None)
         self._set_status("connecting")
         while True:
             started, proposed = trio.current_time(), self._sessions.proposed
-            error = await self._attempt(config)
+            error = await self._run_one_session(config)
             if self._sessions.proposed > proposed or (
                 self._has_run and trio.current_time() - started > timings.stable
             ):
                 backoff.reset()
                 fatal_backoff.reset()
-            if isinstance(error, OtherMemberError | SemiSyncInstalledError):
+            if isinstance(error, SwitchGroupMemberError | SemiSyncInstalledError):
                 _log.info("connecting again", reason=str(error), **self._named)
                 self._monitor.forget()
                 continue
             if isinstance(error, ReserveFullError):
                 self._outcome = replace(self._outcome, fault="reserve-full")
-                self._set_status("error", RESERVE_FULL)
-                await self._note_error()
+                self._set_status("error", RESERVE_FULL_TEXT)
+                await self._record_safety_after_error()
                 await trio.sleep(timings.full_retry)
                 continue
             if (
@@ -476,11 +486,13 @@ class Receiver:
                 and await self._can_retry_at_once(error)
             ):
                 continue
-            decision = error.decision if isinstance(error, NotPulledError) else None
+            decision = error.decision if isinstance(error, ServerNotUsableError) else None
             self._count(error)
             if isinstance(error, SourceError) and error.fatal:
-                self._set_status("error", error.explain(), self._divergence(config, error))
-                await self._note_error()
+                self._set_status(
+                    "error", error.explain(), self._find_divergence_problem(config, error)
+                )
+                await self._record_safety_after_error()
                 await trio.sleep(fatal_backoff.next())
                 continue
             # Keep retrying a server that lacks transactions, because it may still get them without
@@ -491,9 +503,9 @@ class Receiver:
             )
             needs_operator = stops or is_behind or any(self._monitor.problems())
             status = "error" if needs_operator else "connecting"
-            self._set_status(status, error.explain(), self._divergence(config, error))
+            self._set_status(status, error.explain(), self._find_divergence_problem(config, error))
             if stops and not is_behind:
-                await self._note_error()
+                await self._record_safety_after_error()
                 await trio.sleep(timings.operator_retry)
                 continue
             if config.semi_sync and self._unanswered:
@@ -505,16 +517,16 @@ class Receiver:
             with trio.CancelScope() as self._pausing:
                 await trio.sleep(backoff.next() * self._random.uniform(0.75, 1.25))
 
-    async def _note_error(self) -> None:
+    async def _record_safety_after_error(self) -> None:
         # Ignore a failure to store the record, because the next attempt stores it again.
         with contextlib.suppress(KingbusError):
-            await note_error(self.records)
+            await record_safety_after_error(self.records)
 
-    async def _attempt(self, config: SourceConfig) -> KingbusError:
+    async def _run_one_session(self, config: SourceConfig) -> KingbusError:
         """Run one session, and return the error that ended or prevented it."""
         self._has_run = False
         if self._is_full():
-            return ReserveFullError(RESERVE_FULL)
+            return ReserveFullError(RESERVE_FULL_TEXT)
         # Reset a `running` status that is left over from the last session.
         if self._outcome.is_running:
             self._set_status("connecting")
@@ -522,7 +534,7 @@ class Receiver:
             await self._sessions.run(config)
         except KingbusError as error:
             differs = error.differs if isinstance(error, HistoryDiffersError) else None
-            if isinstance(error, NotPulledError):
+            if isinstance(error, ServerNotUsableError):
                 differs = error.decision.differs
             if differs is not None:
                 # Ignore a failure to record the divergence, because the next leader detects it
@@ -532,18 +544,18 @@ class Receiver:
             return error
         raise AssertionError("a session ends with an error")
 
-    def _divergence(self, config: SourceConfig, error: KingbusError) -> Problem | None:
+    def _find_divergence_problem(self, config: SourceConfig, error: KingbusError) -> Problem | None:
         """Return the problem to report if `error` means diverged histories, or None. Gaps are
         reported as `source-purged` instead.
         """
         if isinstance(error, HistoryDiffersError):
-            return problem_of(error.differs)
+            return divergence_to_problem(error.differs)
         if (
-            isinstance(error, NotPulledError)
+            isinstance(error, ServerNotUsableError)
             and error.decision.is_divergence
             and error.decision.code != Code.GAP
         ):
-            return divergence(self.records.choice(config).address, error.decision)
+            return build_divergence_problem(self.records.choice(config).address, error.decision)
         return None
 
     def _count(self, error: KingbusError) -> None:
@@ -551,7 +563,7 @@ class Receiver:
         count as a failure yet.
         """
         code, hint, fault = None, "", ""
-        if isinstance(error, NotPulledError):
+        if isinstance(error, ServerNotUsableError):
             code, hint = error.decision.code, error.hint
             fault = "source-purged" if code == Code.GAP else error.decision.problem
         elif isinstance(error, SourceRefusedError):
@@ -559,7 +571,7 @@ class Receiver:
         self._outcome = replace(self._outcome, code=code, hint=hint, fault=fault)
         is_unanswered = code == Code.UNREACHABLE or isinstance(error, SourceUnreachableError)
         is_of_source = isinstance(
-            error, NotPulledError | SourceError | SourceRefusedError | SourceUnfitError
+            error, ServerNotUsableError | SourceError | SourceRefusedError | SourceUnfitError
         )
         if not self._has_run and (is_unanswered or is_of_source):
             self._failures += 1
@@ -570,7 +582,7 @@ class Receiver:
         """Handle a stream error, and return whether the next session avoids it and so can start at
         once.
         """
-        if self._sessions.retry.learn(error):
+        if self._sessions.retry.adapt_to_error(error):
             return True
         if isinstance(error, ChecksumMismatchError):
             self._metrics.checksum_mismatches.inc()
@@ -585,13 +597,13 @@ class Receiver:
         """Mark the receiver as running, because events are arriving."""
         if not self._outcome.is_running:
             self._has_run = True
-            self._note_code(Code.SOURCE)
+            self._record_decision_code(Code.SOURCE)
             self._failures = self._unanswered = 0
-            self._sessions.retry.events_came()
+            self._sessions.retry.record_dump_accepted()
             self._monitor.logged_in()
             self._set_status("running")
             self._monitor.wake()
 
-    async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo:
+    async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo:
         """Ask the chosen source about itself. Raises SourceCheckError."""
-        return await self.candidates.ask_info(config, password)
+        return await self.candidates.query_server_info(config, password)

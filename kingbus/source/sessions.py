@@ -23,11 +23,11 @@ import trio
 from kingbus import log, metrics
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
-    BeginsInsideError,
     BrokenFileError,
     DifferentFileError,
+    DumpStartsMidFileError,
+    FileHeadReceivedError,
     HalfTransactionError,
-    HeadReceivedError,
     NextFileError,
     SourceError,
     SourceLostTailError,
@@ -41,46 +41,55 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceBusyError
-from kingbus.servers.group import Group, known_group, with_group
+from kingbus.servers.group import ReplicationGroup, add_group_to_variables, stored_replication_group
 from kingbus.servers.server_info import (
     GTID,
-    POSITION,
+    POSITION_MODE,
     SourceInfo,
     SourcePoll,
     SourceSettings,
-    warnings_of,
+    source_setting_warnings,
 )
-from kingbus.servers.session_plan import fatal_in_position_mode, plan_session, start_file
+from kingbus.servers.session_plan import (
+    choose_start_binlog_file,
+    make_missing_file_fatal,
+    plan_replication_session,
+)
 from kingbus.servers.wire.commands import (
+    build_dump_command,
     by_gtid,
-    dump_command,
-    for_head,
-    head_command,
-    mariadb_position,
-    reachable,
+    clamp_resume_point_to_4gib,
+    dump_from_file_start_command,
+    mariadb_start_gtid_position,
+    resume_point_for_file_start,
 )
 from kingbus.source.choice.decision import Context, Decision, decide
 from kingbus.source.choice.history import Difference, HistoryDiffersError, differing
 from kingbus.source.choice.inquiry import ExaminationResult, Identity, Inquiry, Login
-from kingbus.source.choice.mode_change import kept_settings
+from kingbus.source.choice.mode_change import settings_for_new_session
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.keeper import SafetyRecorder, note_start
+from kingbus.source.keeper import SafetyRecorder, record_semi_sync_off_at_start
 from kingbus.source.monitor.address import AddressMonitor
-from kingbus.source.monitor.group_role import GroupRoleFollower, role_choice
+from kingbus.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
 from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import Monitor
-from kingbus.source.monitor.safety import keeps_settings
+from kingbus.source.monitor.safety import should_keep_semi_sync_settings
 from kingbus.source.monitor.watch import SourceWatch, beside
 from kingbus.source.spare import SpareConnections
-from kingbus.source.status import Acknowledged, DumpFacts, SessionFacts
-from kingbus.source.stream.dated_stream import DatedStream
+from kingbus.source.status import AcknowledgedPosition, DumpProgress, SessionSnapshot
+from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import SessionOverError
 from kingbus.source.stream.pump import Pump
-from kingbus.source.stream.semi_sync_exit import Handoff
+from kingbus.source.stream.semi_sync_exit import SemiSyncHandoff
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.choice import FAILOVER, NAMED, amended, written_by
+from kingbus.state.choice import (
+    REASON_FAILOVER,
+    REASON_NAMED_BY_OPERATOR,
+    copy_with_next_number,
+    select_gtids_written_by,
+)
 from kingbus.state.command import downgrade_session, version_needed
-from kingbus.state.records import RECEIVED_VERSION
+from kingbus.state.records import RECEIVE_TIMES_VERSION
 
 _log = log.get_logger("receiver")
 
@@ -90,7 +99,7 @@ applies only if an already logged-in spare connection is ready for the next atte
 """
 
 
-class NotPulledError(KingbusError):
+class ServerNotUsableError(KingbusError):
     """The receiver does not pull from the server, because the decision about it is to wait or to
     stop.
     """
@@ -121,7 +130,7 @@ class RetryPlan:
     needs_head: bool = False
     """Whether the next session should fetch only the header events of the file `head_of`."""
 
-    def learn(self, error: SourceError) -> bool:
+    def adapt_to_error(self, error: SourceError) -> bool:
         """Adjust the next session to `error`. Return whether that session avoids the error, so that
         it can start at once.
         """
@@ -138,15 +147,15 @@ class RetryPlan:
             is_first = not self.by_gtid
             self.by_gtid = True
             return is_first
-        if isinstance(error, HeadReceivedError):
+        if isinstance(error, FileHeadReceivedError):
             return True
-        if isinstance(error, BeginsInsideError):
+        if isinstance(error, DumpStartsMidFileError):
             is_another = error.file_name != self.head_of
             self.head_of, self.needs_head = error.file_name, True
             return is_another
         return False
 
-    def events_came(self) -> None:
+    def record_dump_accepted(self) -> None:
         """Record that the source has accepted the dump, so that the next session may resume by file
         and position again.
         """
@@ -202,11 +211,11 @@ class Sessions:
         self._named = named
         self.retry = RetryPlan()
         self.following = GroupRoleFollower(relay=relay, inquiry=inquiry, records=records)
-        self.handoff = Handoff()
+        self.handoff = SemiSyncHandoff()
         self.lapses = AsyncCommitTracker()
         self.proposed = 0
         """The number of Raft proposals made by all finished sessions."""
-        self._facts = SessionFacts()
+        self._facts = SessionSnapshot()
         """The fixed part of the session's state. `facts` adds the values that change
         continuously.
         """
@@ -233,7 +242,7 @@ class Sessions:
         return 0.0 if since is None else trio.current_time() - since
 
     @property
-    def has_been_live(self) -> bool:
+    def has_reached_binlog_end(self) -> bool:
         """Whether the dump has reached the end of the source's binary log, as shown by a heartbeat
         or a request for an acknowledgement.
         """
@@ -249,14 +258,19 @@ class Sessions:
         """
         return None if self._pump is None else self._pump.stream.skipped
 
-    def facts(self) -> SessionFacts:
+    def facts(self) -> SessionSnapshot:
         """Return a snapshot of the current replication session, including its latest polls and the
         progress of its dump.
         """
         server, state = self._server, self._relay.state
         unsent = GtidSet()
-        if server is not None and server.pulses and state.source and state.source.mode != POSITION:
-            logging = written_by(state.source.source_uuid, server.pulses[-1].logging)
+        if (
+            server is not None
+            and server.pulses
+            and state.source
+            and state.source.mode != POSITION_MODE
+        ):
+            logging = select_gtids_written_by(state.source.source_uuid, server.pulses[-1].logging)
             unsent = logging.subtract(state.executed)
         return replace(
             self._facts,
@@ -267,7 +281,7 @@ class Sessions:
             lockout=None if server is None else server.lockout,
             read_only=server is not None and server.read_only,
             silent_seconds=self.silent_seconds,
-            dump=None if self._pump is None else _facts_of(self._pump),
+            dump=None if self._pump is None else _snapshot_dump_progress(self._pump),
         )
 
     async def run(self, config: SourceConfig) -> None:
@@ -283,18 +297,21 @@ class Sessions:
             # Never assume that the source is working here, because a different server at its
             # address means that the source cannot be reached.
             now = self._monitor.health(config)
-            return Context(health="doubtful" if now == "working" else now, resumes=self._resumes())
+            return Context(
+                health="doubtful" if now == "working" else now,
+                resumes=self._will_resend_last_transaction(),
+            )
 
         login = Login(config=config, address=address)
         if config.semi_sync:
-            login = self._inquiry.with_spares(login, self._spare.take)
+            login = self._inquiry.add_spare_connection_fallback(login, self._spare.take)
         self._asked_at = trio.current_time()
         try:
-            examined, connection = await self._inquiry.for_dump(login, context)
+            examined, connection = await self._inquiry.examine_and_connect_for_dump(login, context)
         finally:
             self._asked_at = None
         if connection is None:
-            raise NotPulledError(examined.decision)
+            raise ServerNotUsableError(examined.decision)
         info = examined.report.info
         assert info is not None
         self._server = server = self._monitor.at(address)
@@ -307,27 +324,27 @@ class Sessions:
                 clock_difference=info.clock - self._clock(),
                 is_in_group=bool(info.group_name),
             )
-            self._note_settings(info)
+            self._record_source_settings(info)
             word = await connection.request_semi_sync() if config.semi_sync else ""
             self._facts = replace(self._facts, semi_sync_word=word)
             if config.semi_sync and not word:
                 _log.warning(
                     "the source does not support semi-sync; continuing without it", source=address
                 )
-            first_file = "" if config.mode == POSITION else None
+            first_file = "" if config.mode == POSITION_MODE else None
             if self._relay.state.is_empty:
-                first_file = await start_file(config, connection)
+                first_file = await choose_start_binlog_file(config, connection)
             session = await self._begin_session(config, info)
-            await note_start(self._records, config, info)
-            self._decide_again(login, examined, context())
+            await record_semi_sync_off_at_start(self._records, config, info)
+            self._recheck_source_decision(login, examined, context())
             # End the previous leader's dump at MariaDB. This is safe now, because the session's
             # Raft log entry proves that this node is the leader.
             if word and info.flavor == MARIADB:
-                await connection.end_former_dump(self._identity_at_source(config)[0])
+                await connection.kill_previous_dump(self._identity_at_source(config)[0])
             self._metrics.sessions.inc()
-            await self._dump(config, connection, info, session, first_file)
+            await self._request_and_read_dump(config, connection, info, session, first_file)
         finally:
-            self._close(connection)
+            self._close_or_hand_off_connection(connection)
             if self._pump is not None:
                 self.proposed += self._pump.proposed
                 self._pump = None
@@ -335,7 +352,7 @@ class Sessions:
             self._metrics.open_transaction_bytes.set(0)
             self._metrics.semi_sync_active.set(0)
 
-    def _close(self, connection: SourceConnection) -> None:
+    def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
         acknowledger = self._pump.acknowledger if self._pump is not None else None
         has_semi_sync = acknowledger is not None and acknowledger.is_active
         # Keep the connection open for the next leader only on MySQL, because MariaDB starts the
@@ -346,7 +363,7 @@ class Sessions:
         else:
             connection.close()
 
-    def _resumes(self) -> bool:
+    def _will_resend_last_transaction(self) -> bool:
         """Return whether a dump from the last source would begin by resending the last stored
         transaction.
         """
@@ -386,7 +403,9 @@ class Sessions:
             return 1 << 30 | int(config.trial[:7], 16), config.trial
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
-    def _decide_again(self, login: Login, examined: ExaminationResult, context: Context) -> None:
+    def _recheck_source_decision(
+        self, login: Login, examined: ExaminationResult, context: Context
+    ) -> None:
         """Decide again whether to replicate from the server, if the relay has gained transactions
         since the first decision.
 
@@ -399,7 +418,7 @@ class Sessions:
         )
         decision = decide(known, replace(examined.report, proof=None), context)
         if not decision.pulls:
-            raise NotPulledError(decision)
+            raise ServerNotUsableError(decision)
 
     async def _begin_session(self, config: SourceConfig, info: SourceInfo) -> int:
         """Propose a new session to the Raft log, and return its number after this node has applied
@@ -414,14 +433,18 @@ class Sessions:
                 hint="start every member, and upgrade those of an earlier version",
             )
         known = self._relay.state.source
-        plan = plan_session(self._relay.state, config, info, new_epoch=self.retry.new_epoch)
-        kept = kept_settings(self._relay.state, config, lowest_version=self._lowest_version())
+        plan = plan_replication_session(
+            self._relay.state, config, info, new_epoch=self.retry.new_epoch
+        )
+        kept = settings_for_new_session(
+            self._relay.state, config, lowest_version=self._lowest_version()
+        )
         # Forget the recorded replication group if an operator has named this source, because its
         # group replaces the old one.
         choice = self._records.choice(config)
-        is_named = choice.is_new and choice.reason in {NAMED, FAILOVER}
+        is_named = choice.is_new and choice.reason in {REASON_NAMED_BY_OPERATOR, REASON_FAILOVER}
         replaces_group = info.group is not None and is_named
-        chosen = role_choice(
+        chosen = build_group_role_variable(
             {} if replaces_group or known is None else known.variables,
             info.group,
             first=config.addresses[0],
@@ -438,10 +461,10 @@ class Sessions:
             flavor=info.flavor,
             start_set=plan.start_set.encode(),
             source_address=info.address,
-            variables=with_group(
+            variables=add_group_to_variables(
                 {**info.variables, **kept, **chosen},
                 info.group,
-                {} if replaces_group else known_group(config, known),
+                {} if replaces_group else stored_replication_group(config, known),
                 found_by=config.addresses[0],
             ),
             mode=config.mode or GTID,
@@ -457,7 +480,7 @@ class Sessions:
         self._records.session_began()
         return session
 
-    async def _dump(
+    async def _request_and_read_dump(
         self,
         config: SourceConfig,
         connection: SourceConnection,
@@ -470,14 +493,14 @@ class Sessions:
         assert self._server is not None
         if self.retry.by_gtid:
             point = by_gtid(point)
-        point = reachable(point, info.version, info.flavor)
+        point = clamp_resume_point_to_4gib(point, info.version, info.flavor)
         head_only, self.retry.needs_head = self.retry.needs_head, False
         if head_only:
-            point, first_file = for_head(point), self.retry.head_of
-        stream = DatedStream(
+            point, first_file = resume_point_for_file_start(point), self.retry.head_of
+        stream = TimestampedIngestStream(
             point,
             clock=self._clock,
-            is_understood=lambda: self._lowest_version() >= RECEIVED_VERSION,
+            is_understood=lambda: self._lowest_version() >= RECEIVE_TIMES_VERSION,
             clock_difference=self._facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
             batch_bytes=self._batch_bytes,
@@ -486,14 +509,14 @@ class Sessions:
         )
         server_id, server_uuid = self._identity_at_source(config)
         if head_only:
-            command, body = head_command(self.retry.head_of, server_id=server_id)
+            command, body = dump_from_file_start_command(self.retry.head_of, server_id=server_id)
         else:
-            had = mariadb_position(point) if info.flavor == MARIADB else None
+            had = mariadb_start_gtid_position(point) if info.flavor == MARIADB else None
             # Send no GTID position when starting at a named file, because MariaDB would then ignore
             # the file name and skip empty files.
-            if had is not None and (first_file is None or config.mode == POSITION):
+            if had is not None and (first_file is None or config.mode == POSITION_MODE):
                 await connection.set_gtid_start_position(had)
-            command, body = dump_command(
+            command, body = build_dump_command(
                 point, server_id=server_id, flavor=info.flavor, first_file=first_file
             )
         await connection.start_dump(command, body)
@@ -521,20 +544,20 @@ class Sessions:
             counts=self._metrics,
             lowest_version=self._lowest_version,
         )
-        self._note_semi_sync(is_on=info.semi_sync)
+        self._record_semi_sync_state(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
         keeper = SafetyRecorder(
             self._records, config, facts=self.facts, clock=self._clock, is_on=info.semi_sync
         )
         watch = SourceWatch(
-            partial(self._reach, config, info),
+            partial(self._open_second_connection, config, info),
             monitor=self._server,
             node=self._node,
             relay=self._relay,
             session=session,
             info=info,
             lowest_version=self._lowest_version,
-            changed=self._note_settings,
+            changed=self._record_source_settings,
             pulsed=partial(self._handle_poll, config, info, keeper),
             asked=lambda: 0 if acknowledger is None else acknowledger.asked,
             follow=lambda group: self._follow(config, group),
@@ -560,7 +583,7 @@ class Sessions:
             self.retry.broken_at = reached
             raise NextFileError(str(error)) from error
         except AnonymousTransactionError as error:
-            if self._relay.state.is_empty or config.mode == POSITION:
+            if self._relay.state.is_empty or config.mode == POSITION_MODE:
                 raise
             # Record the difference now: once the source has purged the anonymous transactions,
             # nothing else would show that they are missing.
@@ -570,9 +593,11 @@ class Sessions:
         except SourceError as error:
             if point.gtid_mode:
                 raise
-            raise fatal_in_position_mode(error) from error
+            raise make_missing_file_fatal(error) from error
 
-    async def _reach(self, config: SourceConfig, info: SourceInfo) -> SourceConnection:
+    async def _open_second_connection(
+        self, config: SourceConfig, info: SourceInfo
+    ) -> SourceConnection:
         """Open another connection to the server of the current session."""
         return (await self._inquiry.reach(Login(config=config, address=info.address), info))[0]
 
@@ -583,23 +608,23 @@ class Sessions:
         failover needs to know.
         """
         if pulse.semi_sync is not None:
-            self._note_semi_sync(is_on=pulse.semi_sync.is_enabled)
+            self._record_semi_sync_state(is_on=pulse.semi_sync.is_enabled)
             if config.semi_sync and not pulse.read_only:
                 counter, now = pulse.semi_sync.unacknowledged, trio.current_time()
                 if lapse := self.lapses.note(self.address, info.server_uuid, counter, now):
                     _log.warning(str(lapse), **self._named)
             choice = self._records.choice(config)
-            is_kept = keeps_settings(
+            is_kept = should_keep_semi_sync_settings(
                 choice, is_read_only=pulse.read_only, is_enabled=pulse.semi_sync.is_enabled
             )
             if not is_kept and dict(choice.semi_sync) != pulse.semi_sync.settings:
-                choice = amended(choice)
+                choice = copy_with_next_number(choice)
                 choice.ClearField("semi_sync")
                 choice.semi_sync.update(pulse.semi_sync.settings)
                 await self._records.choose(choice)
         await keeper.note()
 
-    async def _follow(self, config: SourceConfig, group: Group | None) -> None:
+    async def _follow(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
         """Raise OtherMemberError if a group member with the role to follow is available. Log a
         warning if such a member cannot be pulled from.
         """
@@ -608,15 +633,15 @@ class Sessions:
         if self.following.problem and not before:
             _log.warning(self.following.problem, source=self.address, **self._named)
 
-    def _note_semi_sync(self, *, is_on: bool) -> None:
+    def _record_semi_sync_state(self, *, is_on: bool) -> None:
         if self._pump is not None and self._pump.acknowledger is not None:
             self._pump.acknowledger.is_on = is_on
 
-    def _note_settings(self, reported: SourceInfo | SourceSettings) -> None:
+    def _record_source_settings(self, reported: SourceInfo | SourceSettings) -> None:
         """Remember the source's current settings and log new warnings."""
-        self._inquiry.note_size(reported.variables)
-        self._note_semi_sync(is_on=reported.semi_sync)
-        warnings = warnings_of(reported)
+        self._inquiry.remember_max_binlog_size(reported.variables)
+        self._record_semi_sync_state(is_on=reported.semi_sync)
+        warnings = source_setting_warnings(reported)
         if warnings != self._facts.warnings:
             for warning in warnings:
                 _log.warning(warning, source=self.address, **self._named)
@@ -625,15 +650,15 @@ class Sessions:
         )
 
 
-def _facts_of(pump: Pump) -> DumpFacts:
+def _snapshot_dump_progress(pump: Pump) -> DumpProgress:
     acknowledger, acknowledged = pump.acknowledger, None
     if acknowledger is not None:
-        acknowledged = Acknowledged(
+        acknowledged = AcknowledgedPosition(
             is_used=acknowledger.is_used,
             file=acknowledger.file_name,
             position=acknowledger.position,
         )
-    return DumpFacts(
+    return DumpProgress(
         quiet_seconds=None if pump.quiet_at is None else trio.current_time() - pump.quiet_at,
         is_behind=pump.is_behind,
         last_event_time=pump.stream.last_event_time,

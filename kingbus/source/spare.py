@@ -16,11 +16,11 @@ from typing import Final
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import NO_TAKEOVER, Problem
+from kingbus.problems import TAKEOVER_UNREADY_CODE, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import (
@@ -37,37 +37,42 @@ from kingbus.source.monitor.restarts import RestartDetector, ServerProcess
 
 _log = log.get_logger("receiver")
 
-SPARES: Final = 2
+SPARE_CONNECTIONS_PER_VOTER: Final = 2
 """The number of idle, logged-in connections that each voting node keeps at a semi-sync source: one
 for the binlog dump, and one to compare the last transaction first.
 """
-LEADER_CONNECTIONS: Final = 3
+CONNECTIONS_NEEDED_BY_LEADER: Final = 3
 """The number of connections that the leader needs at the source: for the dump, for `SourceWatch`,
 and for the monitor's polls.
 """
-PING_SECONDS: Final = 1.0
-SILENT_SECONDS: Final = 3.0
+PING_INTERVAL_SECONDS: Final = 1.0
+PING_TIMEOUT_SECONDS: Final = 3.0
 """A spare connection that has not answered a ping for this long does not count as ready, and is
 replaced if possible.
 """
-RETRY_SECONDS: Final = 1.0
-REFUSED_SECONDS: Final = 60.0
-ENDED_SECONDS: Final = 10.0
-REPORT_SECONDS: Final = 10.0
+RECONNECT_PAUSE_SECONDS: Final = 1.0
+REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
+RECENT_DISCONNECT_SECONDS: Final = 10.0
+SHORTAGE_REPORT_DELAY_SECONDS: Final = 10.0
 """How long a node may lack its spare connections to the source before that is reported.
 
 A shorter lack is normal after a start, or a change of leader or source.
 """
 
 
-def allowed_spares(connections_max: int, voters: int) -> int:
+def count_allowed_spare_connections(connections_max: int, voters: int) -> int:
     """Return how many spare connections each voter may keep without locking the leader out.
 
     `connections_max` is the account's connection limit, where 0 means no limit.
     """
     if not connections_max:
-        return SPARES
-    return max(0, min(SPARES, (connections_max - LEADER_CONNECTIONS) // voters))
+        return SPARE_CONNECTIONS_PER_VOTER
+    return max(
+        0,
+        min(
+            SPARE_CONNECTIONS_PER_VOTER, (connections_max - CONNECTIONS_NEEDED_BY_LEADER) // voters
+        ),
+    )
 
 
 @dataclass(slots=True, eq=False)
@@ -81,7 +86,9 @@ class _SpareConnection:
 
     @property
     def is_silent(self) -> bool:
-        return self.asked_at is not None and trio.current_time() - self.asked_at > SILENT_SECONDS
+        return (
+            self.asked_at is not None and trio.current_time() - self.asked_at > PING_TIMEOUT_SECONDS
+        )
 
 
 class SpareConnections:
@@ -126,17 +133,17 @@ class SpareConnections:
         """Whether a waiting commit could block the spare connections, which is so if the account's
         privilege comes from a role.
         """
-        return bool(self._account_with_role())
+        return bool(self._find_role_dependent_account())
 
     @property
-    def were_ended(self) -> bool:
+    def were_closed_by_source(self) -> bool:
         """Whether the source has recently closed all spare connections. Waiting commits never cause
         that.
         """
-        return not self._held and trio.current_time() < self._lost_at + ENDED_SECONDS
+        return not self._held and trio.current_time() < self._lost_at + RECENT_DISCONNECT_SECONDS
 
-    def _is_current(self) -> bool:
-        return bool(self._held) and self._kept_for == self._target()
+    def _has_connections_to_source(self) -> bool:
+        return bool(self._held) and self._kept_for == self._connection_settings_key()
 
     async def is_read_only(self) -> bool | None:
         """Ping the source and return whether it is read-only, or None if there is no spare
@@ -146,7 +153,7 @@ class SpareConnections:
         """
         asked_at = trio.current_time()
         self._ping_wanted.notify()
-        while self._is_current():
+        while self._has_connections_to_source():
             if self._answered_at > asked_at:
                 return self._is_read_only
             await self._changed.wait()
@@ -158,14 +165,14 @@ class SpareConnections:
 
         This method waits while all connections have a ping outstanding.
         """
-        while self._is_current():
+        while self._has_connections_to_source():
             if idle := next((each for each in self._held if each.asked_at is None), None):
-                self._release(idle)
+                self._remove_spare_connection(idle)
                 return idle.connection
             await self._changed.wait()
         return None
 
-    def _release(self, held: _SpareConnection) -> None:
+    def _remove_spare_connection(self, held: _SpareConnection) -> None:
         self._held.remove(held)
         self._gauge.set(len(self._held))
         held.scope.cancel()
@@ -179,23 +186,26 @@ class SpareConnections:
         if self._kept_for is None:
             return
         source = f"the source of channel {channel}" if channel else "the source"
-        if self.answering < SPARES and trio.current_time() - self._complete_at > REPORT_SECONDS:
+        if (
+            self.answering < SPARE_CONNECTIONS_PER_VOTER
+            and trio.current_time() - self._complete_at > SHORTAGE_REPORT_DELAY_SECONDS
+        ):
             reason = f"it lacks spare connections ({failure or 'no answer'})"
             action = (
                 failure.hint if isinstance(failure, SourceUnfitError | SourcePrivilegeError) else ""
             )
-        elif name := self._account_with_role():
+        elif name := self._find_role_dependent_account():
             reason = "its privilege comes from a role, which a waiting DROP USER locks"
             action = f"at the source: GRANT REPLICATION SLAVE ON *.* TO {name}"
         else:
             return
         text = f"it could not take over while commits wait at {source}: {reason}"
-        yield Problem(code=NO_TAKEOVER, text=text, action=action)
+        yield Problem(code=TAKEOVER_UNREADY_CODE, text=text, action=action)
 
-    def _account_with_role(self) -> str:
+    def _find_role_dependent_account(self) -> str:
         return next((each.account.name for each in self._held if each.account.needs_role), "")
 
-    def _target(self) -> tuple[object, ...] | None:
+    def _connection_settings_key(self) -> tuple[object, ...] | None:
         """Return the settings for which the spare connections are valid, or None if no spares are
         needed. A change of password does not invalidate them.
         """
@@ -223,54 +233,54 @@ class SpareConnections:
         """
 
         def target() -> tuple[object, ...] | None:
-            return self._target() if voters() else None
+            return self._connection_settings_key() if voters() else None
 
         while True:
             self._kept_for, self._failure = target(), None
             self._complete_at = trio.current_time()
             async with trio.open_nursery() as nursery:
                 if self._kept_for is not None:
-                    nursery.start_soon(self._fill, nursery, voters, has_caught_up)
+                    nursery.start_soon(self._replenish_connections, nursery, voters, has_caught_up)
                 while target() == self._kept_for:
-                    if self.answering >= SPARES or not has_caught_up():
+                    if self.answering >= SPARE_CONNECTIONS_PER_VOTER or not has_caught_up():
                         self._complete_at, self._failure = trio.current_time(), None
-                    with trio.move_on_at(next_beat(PING_SECONDS)):
+                    with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
                         await changed().wait()
                 nursery.cancel_scope.cancel()
 
-    async def _fill(
+    async def _replenish_connections(
         self, nursery: trio.Nursery, voters: Callable[[], int], has_caught_up: Callable[[], bool]
     ) -> None:
         """Open a new spare connection to the source whenever one is missing or does not answer, or
         its privileges need to be checked again.
         """
         while (config := self._relay.state.source_config) is not None:
-            check = LoginCheck(retry_seconds=REFUSED_SECONDS, privilege_at=math.inf)
+            check = LoginCheck(retry_seconds=REFUSED_LOGIN_PAUSE_SECONDS, privilege_at=math.inf)
             renew_at = trio.current_time()
             while config is self._relay.state.source_config:
                 now = trio.current_time()
-                is_renewed = now >= renew_at and bool(self._account_with_role())
-                is_due = is_renewed or self.answering < SPARES
+                is_renewed = now >= renew_at and bool(self._find_role_dependent_account())
+                is_due = is_renewed or self.answering < SPARE_CONNECTIONS_PER_VOTER
                 if not is_due or now < check.retry_at or not has_caught_up():
-                    await trio.sleep_until(next_beat(RETRY_SECONDS / 2))
-                elif held := await self._attempt(config, check, voters() or 1):
+                    await trio.sleep_until(next_aligned_time(RECONNECT_PAUSE_SECONDS / 2))
+                elif held := await self._try_opening_spare_connection(config, check, voters() or 1):
                     if held.account.needs_role:
-                        renew_at = now + REPORT_SECONDS
+                        renew_at = now + SHORTAGE_REPORT_DELAY_SECONDS
                     self._held.append(held)
                     self._gauge.set(len(self._held))
                     nursery.start_soon(self._keep, held)
-                    if len(self._held) > SPARES:
+                    if len(self._held) > SPARE_CONNECTIONS_PER_VOTER:
                         max(self._held, key=lambda each: each.is_silent).scope.cancel()
                         await self._changed.wait()
 
-    async def _attempt(
+    async def _try_opening_spare_connection(
         self, config: SourceConfig, check: LoginCheck, voters: int
     ) -> _SpareConnection | None:
         """Try once to open a spare connection. On failure, return None and set the time of the next
         attempt in `check`.
         """
         try:
-            held = await self._open(config, voters)
+            held = await self._open_spare_connection(config, voters)
         except KingbusError as error:
             if str(error) != str(self._failure):
                 _log.info("no spare connection to the source", reason=str(error))
@@ -279,12 +289,14 @@ class SpareConnections:
                 check.refused(error, now)
             else:
                 is_passing = isinstance(error, SourceUnreachableError)
-                check.retry_at = now + (RETRY_SECONDS if is_passing else REPORT_SECONDS)
+                check.retry_at = now + (
+                    RECONNECT_PAUSE_SECONDS if is_passing else SHORTAGE_REPORT_DELAY_SECONDS
+                )
             return None
         check.accepted(trio.current_time(), with_privilege=False)
         return held
 
-    async def _open(self, config: SourceConfig, voters: int) -> _SpareConnection:
+    async def _open_spare_connection(self, config: SourceConfig, voters: int) -> _SpareConnection:
         choice = self._records.choice(config)
         login = Login(config=config, address=choice.address)
         await self._inquiry.check_privilege(login)
@@ -293,13 +305,13 @@ class SpareConnections:
             if info.server_uuid.lower() != choice.server_uuid:
                 raise SourceUnreachableError(f"{choice.address} leads to another server")
             process = await self._restarts.identify(login, connection)
-            account = await connection.make_spare()
-            allowed = allowed_spares(account.connections_max, voters)
-            if allowed < SPARES and self.answering >= allowed:
+            account = await connection.prepare_as_spare()
+            allowed = count_allowed_spare_connections(account.connections_max, voters)
+            if allowed < SPARE_CONNECTIONS_PER_VOTER and self.answering >= allowed:
                 raise SourceUnfitError(
                     f"user {config.user!r} may have only {account.connections_max} connections",
                     hint=f"at the source: ALTER USER {account.name} WITH MAX_USER_CONNECTIONS "
-                    f"{LEADER_CONNECTIONS + (SPARES + 1) * voters}",
+                    f"{CONNECTIONS_NEEDED_BY_LEADER + (SPARE_CONNECTIONS_PER_VOTER + 1) * voters}",
                 )
         except BaseException:
             connection.close()
@@ -320,11 +332,11 @@ class SpareConnections:
                     self.process = held.process
                     held.asked_at, self._answered_at = None, trio.current_time()
                     self._changed.notify()
-                    with trio.move_on_at(next_beat(PING_SECONDS)):
+                    with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
                         await self._ping_wanted.wait()
         except KingbusError:
             self._lost_at = trio.current_time()
         finally:
             if held in self._held:
-                self._release(held)
+                self._remove_spare_connection(held)
                 held.connection.close()

@@ -9,20 +9,24 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.servers.semi_sync import (
-    TIMEOUT_SECONDS_MIN,
+    SAFE_TIMEOUT_SECONDS_MIN,
     SemiSync,
     unsafe_commits_problem,
     weak_settings_problem,
 )
 from kingbus.servers.server_info import SourcePoll
 from kingbus.source.choice.codes import Code
-from kingbus.source.monitor.lapses import Lapse, missing_replicas_problem
-from kingbus.source.monitor.safety import is_holding
-from kingbus.source.monitor.stalls import are_commits_stuck, lost_acknowledgements, stall
-from kingbus.state.promotion import BEGUN, CALLING_OFF, open_promotion
-from kingbus.texts import for_channel, shell_word
+from kingbus.source.monitor.lapses import UnacknowledgedCommits, missing_replicas_problem
+from kingbus.source.monitor.safety import are_commits_held_back
+from kingbus.source.monitor.stalls import (
+    are_commits_stuck,
+    detect_lost_acknowledgements,
+    diagnose_waiting_commits,
+)
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_unfinished_promotion
+from kingbus.texts import add_channel_option, quote_shell_word
 
-QUIET_SECONDS: Final = 2.0
+RECENT_HEARTBEAT_SECONDS: Final = 2.0
 """How long a heartbeat counts as recent. An idle source sends a heartbeat every second."""
 
 
@@ -60,7 +64,7 @@ class ReceiverStatus:
     choice: SourceChoice | None = None
     problems: tuple[Problem, ...] = ()
     commits_are_safe: bool | None = None
-    lapse: Lapse | None = None
+    lapse: UnacknowledgedCommits | None = None
     """The last commits that this leader has seen the source confirm without an acknowledgement."""
 
 
@@ -86,7 +90,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Acknowledged:
+class AcknowledgedPosition:
     """The last file and position that the relay has acknowledged. `is_used` says whether the source
     waits for acknowledgements.
     """
@@ -97,7 +101,7 @@ class Acknowledged:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DumpFacts:
+class DumpProgress:
     """The progress of a dump at one moment."""
 
     quiet_seconds: float | None = None
@@ -106,14 +110,14 @@ class DumpFacts:
     """
     is_behind: bool = False
     last_event_time: float = 0
-    acknowledged: Acknowledged | None = None
+    acknowledged: AcknowledgedPosition | None = None
     """The last acknowledged position, or None without semi-sync."""
     incident: str = ""
     """The position of the last INCIDENT event in this dump, or ""."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SessionFacts:
+class SessionSnapshot:
     """A snapshot of the receiver's current session. Between sessions, it holds what remains of the
     last session.
     """
@@ -134,7 +138,7 @@ class SessionFacts:
     """A warning for each setting of the source that keeps transactions from reaching the relay."""
     role_problem: str = ""
     """Why the relay pulls from a replication group member that does not have the role to follow."""
-    lapse: Lapse | None = None
+    lapse: UnacknowledgedCommits | None = None
     lockout: Problem | None = None
     """The problem to report if the relay's MySQL account may not use the connection that the source
     reserves for administrators, or None.
@@ -150,7 +154,7 @@ class SessionFacts:
     """The seconds for which the source has not answered a login, or has sent nothing in a binlog
     dump.
     """
-    dump: DumpFacts | None = None
+    dump: DumpProgress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,7 +173,9 @@ class StatusContext:
     """Why the relay does not pull from each of the other servers that answer."""
 
 
-def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) -> ReceiverStatus:
+def derive_receiver_status(
+    outcome: Outcome, session: SessionSnapshot, around: StatusContext
+) -> ReceiverStatus:
     """Build the receiver's status for `kingbus source status` from its last connection attempt and
     its current session.
     """
@@ -178,12 +184,16 @@ def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) ->
         return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
     is_safe = broken = weak = lockout = None
     if around.wants_semi_sync:
-        is_safe, broken = semi_sync_guarantee(session) if is_running else (False, None)
-        weak, lockout = _weak_settings_problem(session), _lockout(session)
+        is_safe, broken = assess_semi_sync_guarantee(session) if is_running else (False, None)
+        weak, lockout = _weak_settings_problem(session), _find_login_lockout_problem(session)
     elif is_running:
         broken = missing_replicas_problem(session.address, session.pulses)
-    stalled = _stall(session, around) if is_running and not is_holding(broken) else None
-    error = _error_text(outcome, session, around) or _warnings(outcome, session)
+    stalled = (
+        _find_waiting_commits_problem(session, around)
+        if is_running and not are_commits_held_back(broken)
+        else None
+    )
+    error = _error_text(outcome, session, around) or _format_running_warnings(outcome, session)
     acknowledged = session.dump.acknowledged if session.dump is not None else None
     quiet = quiet_at(outcome, session, around.now)
     return ReceiverStatus(
@@ -192,13 +202,13 @@ def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) ->
         error_code=_error_code(outcome, session) if error else "",
         address="" if choice is None else choice.address,
         code="" if outcome.code is None else outcome.code.value,
-        hint=for_channel(outcome.hint, channel) if outcome.status == "error" else "",
+        hint=add_channel_option(outcome.hint, channel) if outcome.status == "error" else "",
         choice=choice,
         problems=tuple(
             replace(
                 problem,
-                action=for_channel(problem.action, channel),
-                advice=for_channel(problem.advice, channel),
+                action=add_channel_option(problem.action, channel),
+                advice=add_channel_option(problem.advice, channel),
             )
             for problem in (
                 stalled,
@@ -225,7 +235,7 @@ def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) ->
     )
 
 
-def quiet_at(outcome: Outcome, session: SessionFacts, now: float) -> float | None:
+def quiet_at(outcome: Outcome, session: SessionSnapshot, now: float) -> float | None:
     """Return the time at which the source last signalled that it had nothing more to send, or None
     if unknown.
     """
@@ -235,14 +245,14 @@ def quiet_at(outcome: Outcome, session: SessionFacts, now: float) -> float | Non
     return now - dump.quiet_seconds
 
 
-def seconds_behind(outcome: Outcome, session: SessionFacts, now: float) -> int | None:
+def seconds_behind(outcome: Outcome, session: SessionSnapshot, now: float) -> int | None:
     """Return the age of the oldest transaction that the relay lacks, or None if the receiver is not
     pulling.
     """
-    return lag_of(session, now) if outcome.is_running else None
+    return compute_relay_lag_seconds(session, now) if outcome.is_running else None
 
 
-def lag_of(session: SessionFacts, now: float) -> int | None:
+def compute_relay_lag_seconds(session: SessionSnapshot, now: float) -> int | None:
     """Return the relay's lag in seconds for a session that is known to be running, or None if its
     dump has not begun.
     """
@@ -259,7 +269,7 @@ def lag_of(session: SessionFacts, now: float) -> int | None:
     return max(0, math.floor(age))
 
 
-def _error_code(outcome: Outcome, session: SessionFacts) -> str:
+def _error_code(outcome: Outcome, session: SessionSnapshot) -> str:
     if outcome.is_running:
         return "source-role" if session.role_problem else "source-setting"
     if outcome.status == "connecting":
@@ -270,13 +280,13 @@ def _error_code(outcome: Outcome, session: SessionFacts) -> str:
     return outcome.fault or ("source-unreachable" if is_unreachable else "source-error")
 
 
-def _warnings(outcome: Outcome, session: SessionFacts) -> str:
+def _format_running_warnings(outcome: Outcome, session: SessionSnapshot) -> str:
     """Return the warnings that an operator should see even though events are arriving."""
     found = (*session.warnings, session.role_problem)
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
 
-def _error_text(outcome: Outcome, session: SessionFacts, around: StatusContext) -> str:
+def _error_text(outcome: Outcome, session: SessionSnapshot, around: StatusContext) -> str:
     """Return why no events arrive. A silent source is reported early, because its connection is
     given up only after a minute.
     """
@@ -288,15 +298,17 @@ def _error_text(outcome: Outcome, session: SessionFacts, around: StatusContext) 
     return "; ".join([text, *around.reasons]) if text else ""
 
 
-def _is_quiet(session: SessionFacts) -> bool:
+def _has_recent_idle_heartbeat(session: SessionSnapshot) -> bool:
     """Tell whether the source has just said that it has nothing more than the relay has stored."""
     quiet = None if session.dump is None else session.dump.quiet_seconds
-    return quiet is not None and quiet < QUIET_SECONDS
+    return quiet is not None and quiet < RECENT_HEARTBEAT_SECONDS
 
 
-def _stall(session: SessionFacts, around: StatusContext) -> Problem | None:
-    unsent = session.unsent if _is_quiet(session) else GtidSet()
-    return stall(
+def _find_waiting_commits_problem(
+    session: SessionSnapshot, around: StatusContext
+) -> Problem | None:
+    unsent = session.unsent if _has_recent_idle_heartbeat(session) else GtidSet()
+    return diagnose_waiting_commits(
         session.address, session.pulses, acknowledges=around.wants_semi_sync, unsent=unsent
     )
 
@@ -312,15 +324,19 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
             text=f"the source made changes that it could not log, before {choice.incident}: "
             "replicas stop at that INCIDENT event, and lack the changes",
         )
-    if (promotion := open_promotion(choice)) is not None:
-        finish = f"kingbus source failover --to {shell_word(promotion.candidate)} --promote USER"
+    if (promotion := get_unfinished_promotion(choice)) is not None:
+        finish = (
+            f"kingbus source failover --to {quote_shell_word(promotion.candidate)} --promote USER"
+        )
         call_off = "kingbus source call-off --as USER"
-        action = call_off if promotion.state == CALLING_OFF else finish
-        other = f". Or keep the old source: `{call_off}`" if promotion.state == BEGUN else ""
+        action = call_off if promotion.state == PROMOTION_CALLING_OFF else finish
+        other = (
+            f". Or keep the old source: `{call_off}`" if promotion.state == PROMOTION_BEGUN else ""
+        )
         whose = "a guard's" if promotion.by_guard else "the"
         stage = {
-            BEGUN: "the relay still has the old source",
-            CALLING_OFF: "it is being called off",
+            PROMOTION_BEGUN: "the relay still has the old source",
+            PROMOTION_CALLING_OFF: "it is being called off",
         }.get(promotion.state, "the relay has changed to it, but it may still be read-only")
         yield Problem(
             code="promotion-open",
@@ -331,7 +347,7 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
         )
 
 
-def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | None]:
+def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, Problem | None]:
     """Return whether a commit that the source confirms now is safe in the relay (None if unknown),
     and the problem if it is not.
     """
@@ -352,8 +368,8 @@ def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | N
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
     broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
-    if _is_quiet(session) and dump.acknowledged.position:
-        broken = lost_acknowledgements(address, session.pulses) or broken
+    if _has_recent_idle_heartbeat(session) and dump.acknowledged.position:
+        broken = detect_lost_acknowledgements(address, session.pulses) or broken
     # Report the guarantee as unknown while commits are stuck, because an acknowledgement may have
     # been lost.
     if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
@@ -361,17 +377,17 @@ def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | N
     return broken is None and dump.acknowledged.is_used, broken
 
 
-def _lockout(session: SessionFacts) -> Problem | None:
+def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
     """Report that the relay could not log in if waiting commits used up the source's connections.
     This matters only if the semi-sync timeout is too long to end the wait by itself.
     """
     semi_sync = session.pulses[-1].semi_sync if session.pulses else None
     if semi_sync is None or not semi_sync.is_enabled or session.read_only:
         return None
-    return session.lockout if semi_sync.timeout_seconds >= TIMEOUT_SECONDS_MIN else None
+    return session.lockout if semi_sync.timeout_seconds >= SAFE_TIMEOUT_SECONDS_MIN else None
 
 
-def _weak_settings_problem(session: SessionFacts) -> Problem | None:
+def _weak_settings_problem(session: SessionSnapshot) -> Problem | None:
     """Report the source's settings that could end the semi-sync guarantee later, if there are
     any.
     """

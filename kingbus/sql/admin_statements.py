@@ -10,24 +10,24 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeVar
 
-from kingbus.accounts.hosts import HOST_CHARS_MAX, HostError, host_of
-from kingbus.accounts.users import rights_of
+from kingbus.accounts.hosts import HOST_CHARS_MAX, HostError, parse_account_host
+from kingbus.accounts.users import rights_from_privileges
 from kingbus.mysql.errors import (
     MySQLError,
-    holds_no_tables,
+    duplicate_option_error,
+    empty_require_option_error,
     host_too_long,
-    not_supported,
-    unusable_host,
-    unusable_requirement,
-    used_twice,
+    invalid_account_host_error,
+    not_supported_error,
+    relay_has_no_tables_error,
     user_name_too_long,
 )
 from kingbus.mysql.resultset import Value
 from kingbus.security.requirement import NONE, Requirement
-from kingbus.sql.tokens import Kind, TokenReader, number_value
+from kingbus.sql.tokens import Kind, TokenReader, parse_integer_token
 from kingbus.state.accounts import ANY_HOST
 
-USER_CHARS_MAX: Final = 32
+USER_NAME_CHARS_MAX: Final = 32
 """The maximum length of a user name, as in MySQL."""
 
 _T = TypeVar("_T")
@@ -109,9 +109,9 @@ class Flush:
 
 AdminStatement = ChangeSource | ControlReplica | UserStatement | Flush
 
-_REPLICA_WORDS: Final = ("REPLICA", "SLAVE")
+_REPLICA_KEYWORDS: Final = ("REPLICA", "SLAVE")
 
-SOURCE_OPTIONS: Final = frozenset(
+CHANGE_SOURCE_OPTION_NAMES: Final = frozenset(
     {
         "ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS",
         "GET_SOURCE_PUBLIC_KEY",
@@ -180,37 +180,37 @@ PRIVILEGES: Final = frozenset(
 # These functions parse the statements that control replication from the source.
 
 
-def parse_change(reader: TokenReader) -> ChangeSource:
+def parse_change_source(reader: TokenReader) -> ChangeSource:
     """Parse the rest of CHANGE REPLICATION SOURCE or CHANGE MASTER, after the keyword CHANGE."""
     if reader.words("REPLICATION", "FILTER"):
-        raise not_supported("CHANGE REPLICATION FILTER: a relay filters nothing")
+        raise not_supported_error("CHANGE REPLICATION FILTER: a relay filters nothing")
     if not reader.word("MASTER"):
         reader.expect_words("REPLICATION", "SOURCE")
     reader.expect_word("TO")
-    options = [_source_option(reader)]
+    options = [_parse_source_option(reader)]
     while reader.operator(","):
-        options.append(_source_option(reader))
+        options.append(_parse_source_option(reader))
     return ChangeSource(options=tuple(options), channel=parse_channel(reader))
 
 
-def _source_option(reader: TokenReader) -> tuple[str, Value]:
+def _parse_source_option(reader: TokenReader) -> tuple[str, Value]:
     token = reader.next
     name = token.text.upper().replace("MASTER", "SOURCE")
-    if token.kind is not Kind.WORD or name not in SOURCE_OPTIONS:
+    if token.kind is not Kind.WORD or name not in CHANGE_SOURCE_OPTION_NAMES:
         raise reader.error()
     reader.take()
     reader.expect_operator("=")
     if name == "IGNORE_SERVER_IDS":
-        return name, _id_list(reader)
+        return name, _parse_server_id_list(reader)
     value = reader.next
     if value.kind is Kind.NUMBER:
-        return name, number_value(reader.take().text)
+        return name, parse_integer_token(reader.take().text)
     if reader.word("NULL"):
         return name, None
     return name, reader.text()
 
 
-def _id_list(reader: TokenReader) -> str:
+def _parse_server_id_list(reader: TokenReader) -> str:
     """Parse a list of server ids such as (1, 2), and return it as the text "1,2"."""
     reader.expect_operator("(")
     if reader.operator(")"):
@@ -232,17 +232,17 @@ def parse_channel(reader: TokenReader) -> str:
 
 def parse_start_stop(reader: TokenReader, action: Literal["START", "STOP"]) -> ControlReplica:
     """Parse the rest of START REPLICA or STOP REPLICA, after the first keyword."""
-    reader.expect_word(*_REPLICA_WORDS)
-    threads = _threads(reader)
+    reader.expect_word(*_REPLICA_KEYWORDS)
+    threads = _parse_thread_types(reader)
     if threads == {"SQL_THREAD"}:
-        raise not_supported(f"{action} REPLICA SQL_THREAD: a relay applies nothing")
+        raise not_supported_error(f"{action} REPLICA SQL_THREAD: a relay applies nothing")
     for word in ("UNTIL", "USER", "PASSWORD", "DEFAULT_AUTH", "PLUGIN_DIR"):
         if reader.next.is_word(word):
-            raise not_supported(f"{action} REPLICA {word}")
+            raise not_supported_error(f"{action} REPLICA {word}")
     return ControlReplica(action=action, channel=parse_channel(reader))
 
 
-def _threads(reader: TokenReader) -> set[str]:
+def _parse_thread_types(reader: TokenReader) -> set[str]:
     """Parse an optional list of thread types, and return the set of IO_THREAD and SQL_THREAD that
     it names.
     """
@@ -258,36 +258,36 @@ def _threads(reader: TokenReader) -> set[str]:
 
 def parse_reset(reader: TokenReader) -> ControlReplica:
     """Parse the rest of RESET REPLICA, after the keyword RESET."""
-    reader.expect_word(*_REPLICA_WORDS)
+    reader.expect_word(*_REPLICA_KEYWORDS)
     everything = bool(reader.word("ALL"))
     return ControlReplica(action="RESET", everything=everything, channel=parse_channel(reader))
 
 
-_FLUSH_NOTHING: Final = ("LOGS", "PRIVILEGES", "STATUS", "HOSTS")
-_FLUSH_LOGS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLOW")
+_IGNORED_FLUSH_TARGETS: Final = ("LOGS", "PRIVILEGES", "STATUS", "HOSTS")
+_FLUSH_LOG_KINDS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLOW")
 
 
 def parse_flush(reader: TokenReader) -> Flush:
     """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
     reader.word("LOCAL", "NO_WRITE_TO_BINLOG")
-    found = [_flush_target(reader)]
+    found = [_parse_flush_target(reader)]
     while reader.operator(","):
-        found.append(_flush_target(reader))
+        found.append(_parse_flush_target(reader))
     return Flush(what=", ".join(found))
 
 
-def _flush_target(reader: TokenReader) -> str:
-    kind = reader.word(*_FLUSH_LOGS)
+def _parse_flush_target(reader: TokenReader) -> str:
+    kind = reader.word(*_FLUSH_LOG_KINDS)
     if kind:
         reader.expect_word("LOGS")
         return f"{kind} LOGS"
-    what = reader.word(*_FLUSH_NOTHING)
+    what = reader.word(*_IGNORED_FLUSH_TARGETS)
     if what:
         return what
     if reader.next.is_word("TABLES", "TABLE"):
-        raise holds_no_tables("FLUSH TABLES")
+        raise relay_has_no_tables_error("FLUSH TABLES")
     if reader.next.is_word("OPTIMIZER_COSTS", "USER_RESOURCES"):
-        raise not_supported(f"FLUSH {reader.next.text.upper()}")
+        raise not_supported_error(f"FLUSH {reader.next.text.upper()}")
     raise reader.error()
 
 
@@ -297,60 +297,62 @@ def _flush_target(reader: TokenReader) -> str:
 def parse_create_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with CREATE USER."""
     lenient = bool(reader.words("IF", "NOT", "EXISTS"))
-    users = _list(reader, _with_password)
-    require = _requirement(reader)
-    _no_more_options(reader)
+    users = _parse_comma_list(reader, _parse_account_and_password)
+    require = _parse_require_clause(reader)
+    _reject_other_user_options(reader)
     return UserStatement(action="create", users=users, lenient=lenient, require=require)
 
 
 def parse_alter_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with ALTER USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
-    users = _list(reader, _with_changed_password)
-    require = _requirement(reader)
-    _no_more_options(reader)
+    users = _parse_comma_list(reader, _parse_altered_account)
+    require = _parse_require_clause(reader)
+    _reject_other_user_options(reader)
     if require is None and any(user.password is None and not user.discard for user in users):
-        raise not_supported("ALTER USER with neither IDENTIFIED nor REQUIRE")
+        raise not_supported_error("ALTER USER with neither IDENTIFIED nor REQUIRE")
     return UserStatement(action="password", users=users, lenient=lenient, require=require)
 
 
 def parse_drop_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with DROP USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
-    return UserStatement(action="drop", users=_list(reader, parse_account), lenient=lenient)
+    return UserStatement(
+        action="drop", users=_parse_comma_list(reader, parse_account), lenient=lenient
+    )
 
 
 def parse_set_password(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with SET PASSWORD."""
     account = parse_account(reader) if reader.word("FOR") else AccountPassword(user=None)
     if reader.word("TO"):
-        raise not_supported("SET PASSWORD TO RANDOM")
+        raise not_supported_error("SET PASSWORD TO RANDOM")
     reader.expect_operator("=")
     account = _parse_retain_clause(reader, replace(account, password=reader.string()))
-    _no_more_options(reader)
+    _reject_other_user_options(reader)
     return UserStatement(action="password", users=(account,))
 
 
 def parse_grant(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with GRANT."""
-    rights = rights_of(_privileges(reader))
+    rights = rights_from_privileges(_parse_privilege_list(reader))
     _expect_global_level(reader)
     reader.expect_word("TO")
-    users = _list(reader, parse_account)
+    users = _parse_comma_list(reader, parse_account)
     if reader.word("WITH"):
-        raise not_supported("GRANT ... WITH: only administrators may grant")
+        raise not_supported_error("GRANT ... WITH: only administrators may grant")
     if reader.word("AS"):
-        raise not_supported("GRANT ... AS")
+        raise not_supported_error("GRANT ... AS")
     if reader.word("IDENTIFIED"):
-        raise not_supported("GRANT ... IDENTIFIED: use CREATE USER")
+        raise not_supported_error("GRANT ... IDENTIFIED: use CREATE USER")
     return UserStatement(action="grant", users=users, rights=rights)
 
 
 def parse_revoke(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with REVOKE."""
     if reader.words("IF", "EXISTS"):
-        raise not_supported("REVOKE IF EXISTS")
-    rights = rights_of(_privileges(reader))
+        raise not_supported_error("REVOKE IF EXISTS")
+    rights = rights_from_privileges(_parse_privilege_list(reader))
     if reader.operator(","):
         # A comma can only follow ALL here. "ALL PRIVILEGES, GRANT OPTION" is an older form of "ALL
         # ON *.*".
@@ -358,10 +360,12 @@ def parse_revoke(reader: TokenReader) -> UserStatement:
     else:
         _expect_global_level(reader)
     reader.expect_word("FROM")
-    return UserStatement(action="revoke", users=_list(reader, parse_account), rights=rights)
+    return UserStatement(
+        action="revoke", users=_parse_comma_list(reader, parse_account), rights=rights
+    )
 
 
-def _list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, ...]:
+def _parse_comma_list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, ...]:
     found = [read(reader)]
     while reader.operator(","):
         found.append(read(reader))
@@ -382,8 +386,8 @@ def parse_account(reader: TokenReader) -> AccountPassword:
         reader.index -= 1
     name = reader.text()
     if "\0" in name:
-        raise not_supported("a user with NUL in its name")
-    if len(name) > USER_CHARS_MAX:
+        raise not_supported_error("a user with NUL in its name")
+    if len(name) > USER_NAME_CHARS_MAX:
         raise user_name_too_long(name)
     # The tokenizer reads the @'host' part of an account as a user variable.
     if reader.next.kind is not Kind.USER_VARIABLE:
@@ -392,12 +396,12 @@ def parse_account(reader: TokenReader) -> AccountPassword:
     if len(host) > HOST_CHARS_MAX:
         raise host_too_long(host)
     try:
-        return AccountPassword(user=name, host=host_of(host).text)
+        return AccountPassword(user=name, host=parse_account_host(host).text)
     except HostError as error:
-        raise unusable_host(str(error)) from None
+        raise invalid_account_host_error(str(error)) from None
 
 
-def _with_password(reader: TokenReader) -> AccountPassword:
+def _parse_account_and_password(reader: TokenReader) -> AccountPassword:
     account = parse_account(reader)
     if not reader.word("IDENTIFIED"):
         return account
@@ -405,23 +409,23 @@ def _with_password(reader: TokenReader) -> AccountPassword:
     if reader.word("WITH"):
         plugin = reader.text().lower()
         if plugin not in {"caching_sha2_password", "mysql_native_password"}:
-            raise _unknown_plugin(plugin)
+            raise _unknown_plugin_error(plugin)
         native = plugin == "mysql_native_password"
         if reader.next.is_word("AS"):
-            raise not_supported("IDENTIFIED ... AS: a relay stores verifiers of its own")
+            raise not_supported_error("IDENTIFIED ... AS: a relay stores verifiers of its own")
     reader.expect_word("BY")
     if reader.word("RANDOM"):
-        raise not_supported("IDENTIFIED BY RANDOM PASSWORD")
+        raise not_supported_error("IDENTIFIED BY RANDOM PASSWORD")
     if reader.word("PASSWORD"):
-        raise not_supported("IDENTIFIED BY PASSWORD: a relay stores verifiers of its own")
+        raise not_supported_error("IDENTIFIED BY PASSWORD: a relay stores verifiers of its own")
     return replace(account, password=reader.string(), native=native)
 
 
-def _with_changed_password(reader: TokenReader) -> AccountPassword:
+def _parse_altered_account(reader: TokenReader) -> AccountPassword:
     """Parse one account of ALTER USER, with its new password and any RETAIN CURRENT PASSWORD or
     DISCARD OLD PASSWORD.
     """
-    account = _with_password(reader)
+    account = _parse_account_and_password(reader)
     if account.password is not None:
         return _parse_retain_clause(reader, account)
     if reader.word("DISCARD"):
@@ -437,11 +441,11 @@ def _parse_retain_clause(reader: TokenReader, account: AccountPassword) -> Accou
     return replace(account, retain=True)
 
 
-def _unknown_plugin(plugin: str) -> MySQLError:
+def _unknown_plugin_error(plugin: str) -> MySQLError:
     return MySQLError(1524, "HY000", f"Plugin '{plugin[:64]}' is not loaded")
 
 
-_USER_OPTIONS: Final = (
+_UNSUPPORTED_USER_OPTIONS: Final = (
     "ACCOUNT",
     "ADD",
     "AND",
@@ -460,7 +464,7 @@ _USER_OPTIONS: Final = (
 )
 
 
-def _requirement(reader: TokenReader) -> Requirement | None:
+def _parse_require_clause(reader: TokenReader) -> Requirement | None:
     """Parse an optional REQUIRE clause; return None if there is none."""
     if not reader.word("REQUIRE"):
         return None
@@ -474,10 +478,10 @@ def _requirement(reader: TokenReader) -> Requirement | None:
     option = reader.expect_word(*_CERTIFICATE_OPTIONS)
     while option:
         if option in said:
-            raise used_twice(option)
+            raise duplicate_option_error(option)
         said[option] = reader.string()
         if not said[option]:
-            raise unusable_requirement(option)
+            raise empty_require_option_error(option)
         is_more = reader.word("AND")
         option = reader.word(*_CERTIFICATE_OPTIONS)
         if is_more and not option:
@@ -488,21 +492,21 @@ def _requirement(reader: TokenReader) -> Requirement | None:
 _CERTIFICATE_OPTIONS: Final = ("SUBJECT", "ISSUER", "CIPHER")
 
 
-def _no_more_options(reader: TokenReader) -> None:
-    for word in _USER_OPTIONS:
+def _reject_other_user_options(reader: TokenReader) -> None:
+    for word in _UNSUPPORTED_USER_OPTIONS:
         if reader.next.is_word(word):
-            raise not_supported(f"a user with {word}")
+            raise not_supported_error(f"a user with {word}")
 
 
-def _privileges(reader: TokenReader) -> tuple[str, ...]:
-    found = [_privilege(reader)]
+def _parse_privilege_list(reader: TokenReader) -> tuple[str, ...]:
+    found = [_parse_privilege_name(reader)]
     # Stop after ALL, because the caller parses the comma in "REVOKE ALL PRIVILEGES, GRANT OPTION".
     while found != ["ALL"] and reader.operator(","):
-        found.append(_privilege(reader))
+        found.append(_parse_privilege_name(reader))
     return tuple(found)
 
 
-def _privilege(reader: TokenReader) -> str:
+def _parse_privilege_name(reader: TokenReader) -> str:
     """Parse the name of one privilege, which has one or two words."""
     first = reader.next
     if first.kind is not Kind.WORD:
@@ -515,9 +519,9 @@ def _privilege(reader: TokenReader) -> str:
     if reader.next.kind is Kind.WORD and not reader.next.is_word("ON", "TO", "FROM"):
         name = f"{name} {reader.take().text.upper()}"
     if reader.next.kind is Kind.OPERATOR and reader.next.text == "(":
-        raise not_supported("privileges on columns")
+        raise not_supported_error("privileges on columns")
     if name not in PRIVILEGES:
-        raise not_supported(f"privilege {name}")
+        raise not_supported_error(f"privilege {name}")
     return name
 
 
@@ -526,10 +530,10 @@ def _expect_global_level(reader: TokenReader) -> None:
     no ON.
     """
     if reader.next.is_word("TO", "FROM"):
-        raise not_supported("roles")
+        raise not_supported_error("roles")
     reader.expect_word("ON")
     if not reader.operator("*"):
-        raise not_supported("privileges on anything but *.*")
+        raise not_supported_error("privileges on anything but *.*")
     if not reader.operator("."):
-        raise not_supported("privileges on anything but *.*")
+        raise not_supported_error("privileges on anything but *.*")
     reader.expect_operator("*")

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from kingbus.accounts.users import ADMIN, OPERATE, ServerUser, allows, password_warning
-from kingbus.inputs.user_names import HAS_PASSWORD, has_password
+from kingbus.accounts.users import ADMIN, OPERATE, ServerUser, has_any_right, long_password_warning
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
 from kingbus.mysql.errors import (
     no_such_channel,
-    not_supported,
+    not_supported_error,
     privilege_required,
     user_operation_failed,
     wrong_source_option,
@@ -32,7 +32,7 @@ PORT_MAX: Final = 65535
 HOST_CHARS_MAX: Final = 255
 """The maximum length of a host name, as in MySQL and DNS."""
 
-USERS_AT_ONCE_MAX: Final = 100
+USERS_PER_STATEMENT_MAX: Final = 100
 """The maximum number of users in one statement. Hashing this many passwords takes 5 s of CPU
 time.
 """
@@ -156,7 +156,7 @@ class Administrator(Protocol):
         ...
 
 
-async def administer(
+async def execute_admin_statement(
     statement: AdminStatement, *, by: Administrator, administration: Administration
 ) -> Sequence[Note]:
     """Check the user's rights and execute an administrative statement. Returns the notes for SHOW
@@ -175,20 +175,20 @@ async def administer(
                     raise no_such_channel(statement.channel)
                 administration = found
             if isinstance(statement, ControlReplica):
-                return await _control(statement, administration)
-            change, notes = source_change(statement.options)
-            await administration.change_source(change, is_admin=allows(by.rights, ADMIN))
+                return await _start_stop_or_reset_replica(statement, administration)
+            change, notes = build_source_change(statement.options)
+            await administration.change_source(change, is_admin=has_any_right(by.rights, ADMIN))
             return notes
-        case UserStatement() if _is_own_password(statement, by):
+        case UserStatement() if _changes_only_own_password(statement, by):
             pass
         case UserStatement():
             require(ADMIN, by, "CREATE USER")
-    if len(statement.users) > USERS_AT_ONCE_MAX:
-        raise not_supported(f"more than {USERS_AT_ONCE_MAX} users in one statement")
+    if len(statement.users) > USERS_PER_STATEMENT_MAX:
+        raise not_supported_error(f"more than {USERS_PER_STATEMENT_MAX} users in one statement")
     if statement.action == "create" and any(
         has_password(each.user or "", each.password) for each in statement.users
     ):
-        raise user_operation_failed("CREATE USER", f"an account, which {HAS_PASSWORD}")
+        raise user_operation_failed("CREATE USER", f"an account, which {PASSWORD_IN_NAME_MESSAGE}")
     users = tuple(
         replace(each, user=by.user, host=by.account_host) if each.user is None else each
         for each in statement.users
@@ -202,7 +202,7 @@ async def administer(
     ]
 
 
-def _is_own_password(order: UserStatement, by: Administrator) -> bool:
+def _changes_only_own_password(order: UserStatement, by: Administrator) -> bool:
     """Return whether the statement changes only the executing user's own password, which needs no
     privilege.
     """
@@ -235,7 +235,7 @@ def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) ->
         return
     accounts = {(each.user, each.host) for each in order.users}
     for user in users:
-        if (user.name, user.host.text) in accounts and allows(user.rights, *order.rights):
+        if (user.name, user.host.text) in accounts and has_any_right(user.rights, *order.rights):
             through = "SUPER" if ADMIN in user.rights else "BINLOG_ADMIN"
             yield 1105, f"'{user.name}'@'{user.host.text}' still has this right through {through}"
 
@@ -243,12 +243,12 @@ def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) ->
 def _long_password_notes(order: UserStatement) -> Iterator[Note]:
     """Yield a note for each new password that is too long for a replica to use."""
     for each in order.users:
-        if warning := password_warning(each.user or "", each.password or ""):
+        if warning := long_password_warning(each.user or "", each.password or ""):
             yield 1105, warning
 
 
 def require(right: str, by: Administrator, privilege: str) -> None:
-    if not allows(by.rights, right):
+    if not has_any_right(by.rights, right):
         raise privilege_required(privilege)
 
 
@@ -261,7 +261,9 @@ def changes_own_password(statement: AdminStatement, by: Administrator) -> bool:
     )
 
 
-async def _control(statement: ControlReplica, administration: Administration) -> Sequence[Note]:
+async def _start_stop_or_reset_replica(
+    statement: ControlReplica, administration: Administration
+) -> Sequence[Note]:
     match statement.action:
         case "START":
             if not await administration.start_receiver():
@@ -271,7 +273,7 @@ async def _control(statement: ControlReplica, administration: Administration) ->
                 return [(3084, _already_in_state_text(statement, "stopped"))]
         case "RESET":
             if not statement.everything:
-                raise not_supported(
+                raise not_supported_error(
                     "RESET REPLICA without ALL: a relay's log is what it serves, see PURGE"
                 )
             await administration.forget_source()
@@ -284,7 +286,7 @@ def _already_in_state_text(statement: ControlReplica, how: str) -> str:
 
 # The code below interprets the options of CHANGE REPLICATION SOURCE.
 
-_WITHOUT_EFFECT: Final = {
+_IGNORED_OPTION_REASONS: Final = {
     "GET_SOURCE_PUBLIC_KEY": "a relay requests the source's key when it needs it",
     "SOURCE_CONNECT_RETRY": "a relay reconnects after 1 s, growing to 10 s",
     "SOURCE_HEARTBEAT_PERIOD": "a relay requests heartbeats with its own period",
@@ -294,7 +296,7 @@ _WITHOUT_EFFECT: Final = {
 with a note that gives this reason.
 """
 
-_FIXED_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
+_ALLOWED_OPTION_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
     "ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS": ("OFF",),
     "GTID_ONLY": (0, 1),
     "IGNORE_SERVER_IDS": ("",),
@@ -311,7 +313,7 @@ _FIXED_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
 """Options that are accepted only with the values that match what a relay does."""
 
 
-def source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceChange, list[Note]]:
+def build_source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceChange, list[Note]]:
     """Convert the options of CHANGE REPLICATION SOURCE into a `SourceChange`, with a note for each
     option that has no effect.
 
@@ -320,59 +322,59 @@ def source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceChange, l
     changes: dict[str, Value] = {}
     notes: list[Note] = []
     for option, value in options:
-        known = _KNOWN_OPTIONS.get(option)
+        known = _SOURCE_OPTION_PARSERS.get(option)
         if known is not None:
             name, read = known
             changes[name] = read(option, value)
-        elif option in _WITHOUT_EFFECT:
-            notes.append((1105, f"{option} has no effect: {_WITHOUT_EFFECT[option]}"))
+        elif option in _IGNORED_OPTION_REASONS:
+            notes.append((1105, f"{option} has no effect: {_IGNORED_OPTION_REASONS[option]}"))
         else:
-            allowed = _FIXED_VALUES.get(option, ())
+            allowed = _ALLOWED_OPTION_VALUES.get(option, ())
             said = value.upper() if isinstance(value, str) else value
             if said not in allowed:
-                raise not_supported(f"{option} with this value in CHANGE REPLICATION SOURCE")
+                raise not_supported_error(f"{option} with this value in CHANGE REPLICATION SOURCE")
     change = SourceChange(**changes)  # type: ignore[arg-type]
     if has_password(change.user or "", change.password):
-        raise wrong_source_option("SOURCE_USER", f"it {HAS_PASSWORD}")
+        raise wrong_source_option("SOURCE_USER", f"it {PASSWORD_IN_NAME_MESSAGE}")
     return change, notes
 
 
-def _text(option: str, value: Value) -> str:
+def _parse_string_option(option: str, value: Value) -> str:
     if not isinstance(value, str):
         raise wrong_source_option(option, "it takes a string")
     return value
 
 
-def _host(option: str, value: Value) -> str:
-    host = _text(option, value)
+def _parse_host_option(option: str, value: Value) -> str:
+    host = _parse_string_option(option, value)
     if not host or len(host) > HOST_CHARS_MAX or any(sign in host for sign in " \t\r\n/@"):
         raise wrong_source_option(option, "it takes the name or address of a host")
     return host
 
 
-def _port(option: str, value: Value) -> int:
+def _parse_port_option(option: str, value: Value) -> int:
     if not isinstance(value, int) or not 0 < value <= PORT_MAX:
         raise wrong_source_option(option, f"it takes a number from 1 to {PORT_MAX}")
     return value
 
 
-def _switch(option: str, value: Value) -> bool:
+def _parse_boolean_option(option: str, value: Value) -> bool:
     if not isinstance(value, int) or value not in {0, 1}:
         raise wrong_source_option(option, "it takes 0 or 1")
     return bool(value)
 
 
-_KNOWN_OPTIONS: Final[Mapping[str, tuple[str, Callable[[str, Value], Value]]]] = {
-    "SOURCE_HOST": ("host", _host),
-    "SOURCE_PASSWORD": ("password", _text),
-    "SOURCE_PORT": ("port", _port),
-    "SOURCE_SSL": ("ssl", _switch),
-    "SOURCE_SSL_CA": ("ssl_ca", _text),
-    "SOURCE_SSL_CERT": ("ssl_cert", _text),
-    "SOURCE_SSL_KEY": ("ssl_key", _text),
-    "SOURCE_SSL_VERIFY_SERVER_CERT": ("ssl_verify", _switch),
-    "SOURCE_USER": ("user", _text),
+_SOURCE_OPTION_PARSERS: Final[Mapping[str, tuple[str, Callable[[str, Value], Value]]]] = {
+    "SOURCE_HOST": ("host", _parse_host_option),
+    "SOURCE_PASSWORD": ("password", _parse_string_option),
+    "SOURCE_PORT": ("port", _parse_port_option),
+    "SOURCE_SSL": ("ssl", _parse_boolean_option),
+    "SOURCE_SSL_CA": ("ssl_ca", _parse_string_option),
+    "SOURCE_SSL_CERT": ("ssl_cert", _parse_string_option),
+    "SOURCE_SSL_KEY": ("ssl_key", _parse_string_option),
+    "SOURCE_SSL_VERIFY_SERVER_CERT": ("ssl_verify", _parse_boolean_option),
+    "SOURCE_USER": ("user", _parse_string_option),
 }
 
-ACCEPTED_OPTIONS: Final = frozenset({*_KNOWN_OPTIONS, *_WITHOUT_EFFECT})
+ACCEPTED_SOURCE_OPTIONS: Final = frozenset({*_SOURCE_OPTION_PARSERS, *_IGNORED_OPTION_REASONS})
 """The options of CHANGE REPLICATION SOURCE that are not restricted to fixed values."""

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus.accounts.hosts import HOST_CHARS_MAX
-from kingbus.inputs.user_names import masked, masked_in
+from kingbus.inputs.user_names import mask_password_in_name, mask_passwords_in_text
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.resultset import Value
 from kingbus.sql.admin_statements import (
@@ -20,9 +20,9 @@ from kingbus.sql.admin_statements import (
 )
 from kingbus.sql.statements import PurgeLogs, Statement
 from kingbus.state.accounts import ANY_HOST
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_USERS: Final[Mapping[UserAction, str]] = {
+_USER_ACTION_KEYWORDS: Final[Mapping[UserAction, str]] = {
     "create": "CREATE USER",
     "password": "ALTER USER",
     "drop": "DROP USER",
@@ -30,18 +30,18 @@ _USERS: Final[Mapping[UserAction, str]] = {
     "revoke": "REVOKE",
 }
 _TEXT_CHARACTERS_MAX: Final = 100
-_USER: Final = "SOURCE_USER"
-_ADDRESS: Final = ("SOURCE_HOST", "SOURCE_PORT")
+_SOURCE_USER_OPTION: Final = "SOURCE_USER"
+_SOURCE_ADDRESS_OPTIONS: Final = ("SOURCE_HOST", "SOURCE_PORT")
 
 
-def names_channel(statement: Statement) -> bool:
+def has_for_channel_clause(statement: Statement) -> bool:
     """Return whether the statement has a FOR CHANNEL clause, so that its audit line already names a
     channel.
     """
     return isinstance(statement, ControlReplica | ChangeSource) and bool(statement.channel)
 
 
-def change_of(statement: Statement) -> str:
+def describe_change_for_audit(statement: Statement) -> str:
     """Describe a statement for the audit log. Return "" for a statement that changes nothing in the
     cluster.
     """
@@ -51,26 +51,32 @@ def change_of(statement: Statement) -> str:
         case PurgeLogs():
             return "PURGE BINARY LOGS BEFORE a time"
         case ControlReplica(action=action, everything=everything, channel=channel):
-            return f"{action} REPLICA{' ALL' if everything else ''}{_channel(channel)}"
+            return (
+                f"{action} REPLICA{' ALL' if everything else ''}{_format_channel_clause(channel)}"
+            )
         case ChangeSource(options=options, channel=channel):
             # The address comes first, because a long audit line is truncated.
-            ordered = sorted(dict(options).items(), key=lambda each: each[0] not in _ADDRESS)
-            listed = ", ".join(f"{name}={_option(name, value)}" for name, value in ordered)
-            return f"CHANGE REPLICATION SOURCE TO {listed}{_channel(channel)}"
+            ordered = sorted(
+                dict(options).items(), key=lambda each: each[0] not in _SOURCE_ADDRESS_OPTIONS
+            )
+            listed = ", ".join(
+                f"{name}={_format_option_value(name, value)}" for name, value in ordered
+            )
+            return f"CHANGE REPLICATION SOURCE TO {listed}{_format_channel_clause(channel)}"
         case UserStatement(action=action, users=users, rights=rights, require=require):
-            names = ", ".join(map(_account, users))
+            names = ", ".join(map(_format_account, users))
             what = (
                 f" {', '.join(sorted(rights)) or 'nothing'}"
                 if action in {"grant", "revoke"}
                 else ""
             )
             between = {"grant": " TO", "revoke": " FROM"}.get(action, "")
-            needs = "" if require is None else f" REQUIRE {plain(str(require))}"
-            return f"{_USERS[action]}{what}{between} {names}{needs}"
+            needs = "" if require is None else f" REQUIRE {escape_and_truncate(str(require))}"
+            return f"{_USER_ACTION_KEYWORDS[action]}{what}{between} {names}{needs}"
     return ""
 
 
-def refusal_of(statement: Statement, error: MySQLError) -> str:
+def describe_refusal_for_audit(statement: Statement, error: MySQLError) -> str:
     """Describe the error that refused a change, masking any user name that may contain a
     password.
     """
@@ -79,38 +85,42 @@ def refusal_of(statement: Statement, error: MySQLError) -> str:
         case UserStatement(users=users):
             names = [each.user or "" for each in users]
         case ChangeSource(options=options):
-            names = [str(value) for name, value in options if name == _USER]
-    return masked_in(f"{error.code}: {error.message}", names)
+            names = [str(value) for name, value in options if name == _SOURCE_USER_OPTION]
+    return mask_passwords_in_text(f"{error.code}: {error.message}", names)
 
 
-def kill_of(thread_id: int, user: str, host: str) -> str:
+def describe_kill_for_audit(thread_id: int, user: str, host: str) -> str:
     """Describe a KILL that ended another user's connection, for the audit log."""
     return f"KILL {thread_id} ({_format_value(user)} from {host})"
 
 
-def _account(user: AccountPassword) -> str:
+def _format_account(user: AccountPassword) -> str:
     if user.user is None:
         return "USER()"
     host = "" if user.host == ANY_HOST else f"@{_format_value(user.host)}"
     former = " RETAIN CURRENT PASSWORD" if user.retain else ""
     return (
-        f"{_format_value(masked(user.user))}{host}"
+        f"{_format_value(mask_password_in_name(user.user))}{host}"
         f"{' DISCARD OLD PASSWORD' if user.discard else former}"
     )
 
 
-def _option(name: str, value: Value) -> str:
+def _format_option_value(name: str, value: Value) -> str:
     if "PASSWORD" in name:
         return "***"
-    if name == _USER and isinstance(value, str):
-        return _format_value(masked(value))
-    return _format_value(value, HOST_CHARS_MAX) if name in _ADDRESS else _format_value(value)
+    if name == _SOURCE_USER_OPTION and isinstance(value, str):
+        return _format_value(mask_password_in_name(value))
+    return (
+        _format_value(value, HOST_CHARS_MAX)
+        if name in _SOURCE_ADDRESS_OPTIONS
+        else _format_value(value)
+    )
 
 
 def _format_value(value: Value, longest: int = _TEXT_CHARACTERS_MAX) -> str:
-    text = plain(str(value), longest)
+    text = escape_and_truncate(str(value), longest)
     return f"'{text}'" if isinstance(value, str) else text
 
 
-def _channel(name: str) -> str:
+def _format_channel_clause(name: str) -> str:
     return f" FOR CHANNEL {_format_value(name)}" if name else ""

@@ -12,7 +12,7 @@ import numpy as np
 from kingbus.binlog import charsets
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROWS_TYPES, EventType, name_of
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType, event_type_name
 from kingbus.binlog.events import (
     TABLE_ID_BYTES,
     FormatDescription,
@@ -24,34 +24,34 @@ from kingbus.binlog.events import (
     table_id,
 )
 from kingbus.binlog.gtid import format_gtid
-from kingbus.binlog.header import FIRST_POSITION, HEADER_BYTES, EventHeader
-from kingbus.binlog.mariadb import STANDALONE, MariaDBGtid, decode_gtid_list
+from kingbus.binlog.header import FIRST_EVENT_POSITION, HEADER_BYTES, EventHeader
+from kingbus.binlog.mariadb import FLAG_STANDALONE, MariaDBGtid, decode_gtid_list
 from kingbus.binlog.table_map import (
-    table_names,
+    read_schema_and_table,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.mysql.errors import show_binlog_events_failed
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
+from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.relay.walk import FileWalk
 from kingbus.sql.queries import BinlogEventRow
 
-INFO_CHARS_MAX = 1024
+INFO_COLUMN_CHARS_MAX = 1024
 """The maximum length of the Info column, so that ten thousand rows take at most ten megabytes."""
 
 
-_STATEMENT_ENDS = {0x01: "STMT_END_F"}
-_ROW_FLAGS = {
-    **_STATEMENT_ENDS,
+_STMT_END_FLAG_NAME = {0x01: "STMT_END_F"}
+_ROWS_EVENT_FLAG_NAMES = {
+    **_STMT_END_FLAG_NAME,
     0x02: "NO_FOREIGN_KEY_CHECKS_F",
     0x04: "RELAXED_UNIQUE_CHECKS_F",
     0x10: "USE_SQL_FOREIGN_KEY_F",
     0x08: "COMPLETE_ROWS_F",
 }
 """The names of the flags of a rows event, by bit."""
-_INTVARS = {1: "LAST_INSERT_ID", 2: "INSERT_ID"}
+_INTVAR_TYPE_NAMES = {1: "LAST_INSERT_ID", 2: "INSERT_ID"}
 _SUPPRESS_USE_FLAG = 0x0008
 """MySQL's LOG_EVENT_SUPPRESS_USE_F, the flag of a QUERY event that does not depend on the current
 schema.
@@ -59,7 +59,7 @@ schema.
 
 _FILE_HEADER_EVENTS = {EventType.FORMAT_DESCRIPTION, EventType.PREVIOUS_GTIDS}
 
-_NAMES: Mapping[int, str] = {
+_EVENT_TYPE_DISPLAY_NAMES: Mapping[int, str] = {
     EventType.FORMAT_DESCRIPTION: "Format_desc",
     EventType.PREVIOUS_GTIDS: "Previous_gtids",
     EventType.GTID: "Gtid",
@@ -79,7 +79,7 @@ constant.
 
 
 async def read_binlog_events(
-    log: Readable, file: str, position: int, offset: int, limit: int
+    log: ReadableBinlog, file: str, position: int, offset: int, limit: int
 ) -> Sequence[BinlogEventRow] | None:
     """Return up to `limit` visible events of a file, skipping `offset` events from `position` on.
 
@@ -89,26 +89,28 @@ async def read_binlog_events(
     """
     state = log.state
     if file:
-        row = state.file_named(file)
+        row = state.find_file_by_name(file)
     else:
         row = state.files[0] if state.files else None
         if row is None:
             return []
     if row is None:
         return None
-    position = max(position, FIRST_POSITION)
-    page = _Page(row, offset=offset, limit=limit)
-    if await _fill_from(log, row, position, page):
+    position = max(position, FIRST_EVENT_POSITION)
+    page = _EventRowCollector(row, offset=offset, limit=limit)
+    if await _collect_events_from(log, row, position, page):
         return page.rows
     moved = await _adjusted_start_position(log, row, position)
-    if moved != position and await _fill_from(log, row, moved, page):
+    if moved != position and await _collect_events_from(log, row, moved, page):
         return page.rows
     raise show_binlog_events_failed(
         f"Error reading Log_event at position {position}: no event begins there"
     )
 
 
-async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") -> bool:
+async def _collect_events_from(
+    log: ReadableBinlog, row: FileRow, position: int, page: "_EventRowCollector"
+) -> bool:
     """Fill `page` with the events from `position` on. Return False if the position is neither the
     start of an event nor the end of the file.
     """
@@ -132,7 +134,7 @@ async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") 
     return True
 
 
-async def _adjusted_start_position(log: Readable, row: FileRow, position: int) -> int:
+async def _adjusted_start_position(log: ReadableBinlog, row: FileRow, position: int) -> int:
     """Return the position at which MySQL would start listing when asked for `position`.
 
     MySQL always reads the file's header events and one more event first, so a position inside those
@@ -151,16 +153,16 @@ async def _adjusted_start_position(log: Readable, row: FileRow, position: int) -
             if begin >= position:
                 return begin
             if type_ not in _FILE_HEADER_EVENTS:
-                return max(position, begin + _header(batch, packet).size)
+                return max(position, begin + _decode_event_header(batch, packet).size)
     return position
 
 
-def _header(batch: ServedBatch, packet: int) -> EventHeader:
-    begin = int(batch.offsets[packet]) + PACKET_HEADER + 1
+def _decode_event_header(batch: ServedBatch, packet: int) -> EventHeader:
+    begin = int(batch.offsets[packet]) + PACKET_HEADER_BYTES + 1
     return EventHeader.decode(batch.packets[begin : begin + HEADER_BYTES])
 
 
-class _Page:
+class _EventRowCollector:
     """Collects the result rows of one SHOW BINLOG EVENTS, applying its offset and limit."""
 
     def __init__(self, file: FileRow, *, offset: int, limit: int) -> None:
@@ -169,7 +171,7 @@ class _Page:
         self._file = file
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         shows_all = _shows_all_flags(file.start.server_version)
-        self._row_flags = _ROW_FLAGS if shows_all else _STATEMENT_ENDS
+        self._row_flags = _ROWS_EVENT_FLAG_NAMES if shows_all else _STMT_END_FLAG_NAME
         self._offset = offset
         self._limit = limit
 
@@ -180,33 +182,33 @@ class _Page:
         """
         start = 0
         if not self.found:
-            at = batch.packet_at(position)
+            at = batch.find_packet_at_position(position)
             if at is None or at >= packets:
                 return False
             self.found, start = True, at
         events = start + np.flatnonzero(batch.begins_event[start:packets])
         shown = events[self._offset :][: self._limit - len(self.rows)]
         self._offset = max(self._offset - len(events), 0)
-        self.rows += [self._row(batch, packet) for packet in shown.tolist()]
+        self.rows += [self._build_event_row(batch, packet) for packet in shown.tolist()]
         return len(self.rows) >= self._limit
 
-    def _row(self, batch: ServedBatch, packet: int) -> BinlogEventRow:
-        begin = int(batch.offsets[packet]) + PACKET_HEADER + 1
+    def _build_event_row(self, batch: ServedBatch, packet: int) -> BinlogEventRow:
+        begin = int(batch.offsets[packet]) + PACKET_HEADER_BYTES + 1
         event = batch.packets[begin : int(batch.offsets[packet + 1])]
-        header = _header(batch, packet)
+        header = _decode_event_header(batch, packet)
         position = batch.position_of(packet)
         info = ""
         if len(event) + 1 < PACKET_PAYLOAD_MAX:
             # An event that cannot be decoded is shown without a description.
             with suppress(MalformedEventError, UnicodeDecodeError, IndexError):
-                info = _info(event, header.type, self._crc_bytes, self._row_flags)
+                info = _format_info_column(event, header.type, self._crc_bytes, self._row_flags)
         return BinlogEventRow(
             file=self._file.served_name,
             position=position,
             event_type=_type_name(header.type),
             server_id=header.server_id,
             end_position=position + header.size,
-            info=info[:INFO_CHARS_MAX],
+            info=info[:INFO_COLUMN_CHARS_MAX],
         )
 
 
@@ -214,14 +216,16 @@ def _shows_all_flags(version: str) -> bool:
     """Return whether this server version shows all flags of a rows event. MySQL 9 and later do;
     other servers show only STMT_END_F.
     """
-    return version_of(version).is_mysql_from(9)
+    return parse_server_version(version).is_mysql_at_least(9)
 
 
 def _type_name(number: int) -> str:
-    return _NAMES.get(number) or name_of(number).capitalize()
+    return _EVENT_TYPE_DISPLAY_NAMES.get(number) or event_type_name(number).capitalize()
 
 
-def _info(event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int, str]) -> str:
+def _format_info_column(
+    event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int, str]
+) -> str:
     match type_:
         case EventType.FORMAT_DESCRIPTION:
             return f"Server ver: {FormatDescription.decode(event).server_version}, Binlog ver: 4"
@@ -238,7 +242,7 @@ def _info(event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int,
             return f"SET @@SESSION.GTID_NEXT= '{text}'"
         case EventType.GTID_MARIADB:
             made = MariaDBGtid.decode(event)
-            begin = "" if made.flags & STANDALONE else "BEGIN "
+            begin = "" if made.flags & FLAG_STANDALONE else "BEGIN "
             return f"{begin}GTID {made.domain}-{made.server}-{made.sequence}"
         case EventType.GTID_LIST:
             return f"[{decode_gtid_list(event, crc_bytes=crc_bytes)}]"
@@ -247,22 +251,22 @@ def _info(event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int,
         case EventType.ANNOTATE_ROWS:
             return bytes(event[HEADER_BYTES : len(event) - crc_bytes]).decode(errors="replace")
         case EventType.QUERY:
-            return _query_info(event, crc_bytes)
+            return _describe_query_event(event, crc_bytes)
         case EventType.TABLE_MAP:
-            return _table_info(event)
+            return _describe_table_map_event(event)
         case EventType.ROWS_QUERY:
             # Ignore the length byte before the text, because it is wrong for statements longer than
             # 255 bytes.
             statement = bytes(event[HEADER_BYTES + 1 : len(event) - crc_bytes])
             return f"# {statement.decode('utf-8', errors='replace')}"
-        case _ if type_ in ROWS_TYPES:
+        case _ if type_ in ROW_EVENT_TYPES:
             flags = event[HEADER_BYTES + TABLE_ID_BYTES]
             shown = [name for bit, name in row_flags.items() if flags & bit]
             return " ".join(
                 [f"table_id: {table_id(event)}", *(["flags:", *shown] if shown else [])]
             )
         case EventType.INTVAR:
-            name = _INTVARS.get(event[HEADER_BYTES], "")
+            name = _INTVAR_TYPE_NAMES.get(event[HEADER_BYTES], "")
             return f"{name}={int.from_bytes(event[HEADER_BYTES + 1 : HEADER_BYTES + 9], 'little')}"
         case EventType.RAND:
             one = int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + 8], "little")
@@ -275,16 +279,16 @@ def _info(event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int,
             return ""
 
 
-def _query_info(event: memoryview, crc_bytes: int) -> str:
+def _describe_query_event(event: memoryview, crc_bytes: int) -> str:
     head = QueryHead.decode(event, crc_bytes=crc_bytes)
     statement = query_text(event, crc_bytes=crc_bytes)
-    text = charsets.text_of(statement, head.collation)
+    text = charsets.decode_for_display(statement, head.collation)
     if head.schema and not EventHeader.decode(event[:HEADER_BYTES]).flags & _SUPPRESS_USE_FLAG:
         schema = head.schema.decode("utf-8", errors="replace").replace("`", "``")
         text = f"use `{schema}`; {text}"
     return text if head.ddl_xid is None else f"{text} /* xid={head.ddl_xid} */"
 
 
-def _table_info(event: memoryview) -> str:
-    schema, name, _ = table_names(event)
+def _describe_table_map_event(event: memoryview) -> str:
+    schema, name, _ = read_schema_and_table(event)
     return f"table_id: {table_id(event)} ({(schema + b'.' + name).decode(errors='replace')})"

@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.errors import result_too_large, too_much_work
+from kingbus.mysql.errors import result_too_large, work_limit_exceeded_error
 
-STEPS_MAX: Final = 500_000
+STATEMENT_STEPS_MAX: Final = 500_000
 """The maximum number of steps for one statement; a step is about a microsecond of CPU time.
 `GTID_SUBSET` of two sets of 100,000 intervals takes a third of this limit, and the statements of
 connectors take a thousandth.
@@ -22,18 +22,18 @@ STEPS_PER_YIELD: Final = 4_000
 run.
 """
 
-MADE_CHARS_MAX: Final = 16 << 20
+GENERATED_CHARS_MAX: Final = 16 << 20
 """The limit for all text that one statement produces, including its result. It equals
 `@@max_allowed_packet`.
 """
 
-_one_at_a_time: Final = trio.Lock()
+_long_statement_lock: Final = trio.Lock()
 """This lock lets only one long SQL statement proceed per iteration of the event loop, so that many
 such statements cannot starve replication.
 """
 
 
-class Budget:
+class StatementBudget:
     """Counts the steps and the text that one statement has used, and raises an error at the
     limits.
     """
@@ -45,23 +45,23 @@ class Budget:
         self._made = 0
         self._turn_at = STEPS_PER_YIELD
 
-    def spend(self, steps: int, of: str) -> None:
+    def charge_steps(self, steps: int, of: str) -> None:
         """Charge steps before the work is done. Over the limit, raise error 3170, whose message
         names the operation `of`.
         """
         self._spent += steps
-        if self._spent > STEPS_MAX:
-            raise too_much_work(of, STEPS_MAX)
+        if self._spent > STATEMENT_STEPS_MAX:
+            raise work_limit_exceeded_error(of, STATEMENT_STEPS_MAX)
 
     def make(self, characters: int, of: str) -> None:
         """Charge the creation of a string of this length. Over the limit, raise error 1301."""
         self._made += characters
         self._spent += characters >> 8
-        if self._made > MADE_CHARS_MAX:
-            raise result_too_large(of, MADE_CHARS_MAX)
+        if self._made > GENERATED_CHARS_MAX:
+            raise result_too_large(of, GENERATED_CHARS_MAX)
 
     @property
-    def is_turn(self) -> bool:
+    def should_yield(self) -> bool:
         """Whether the statement has done enough work that it should call `turn` to let other tasks
         run.
         """
@@ -69,6 +69,6 @@ class Budget:
 
     async def turn(self) -> None:
         """Yield to the event loop, so that other tasks can run."""
-        async with _one_at_a_time:
+        async with _long_statement_lock:
             await trio.lowlevel.checkpoint()
         self._turn_at = self._spent + STEPS_PER_YIELD

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Final
 
-from kingbus.mysql.errors import out_of_range, too_much_work
+from kingbus.mysql.errors import value_out_of_range_error, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
 
-PATTERN_CHARS_MAX: Final = 4096
+LIKE_PATTERN_CHARS_MAX: Final = 4096
 """The maximum length of a LIKE pattern, which is far longer than any variable name or a pattern for
 one.
 """
@@ -20,32 +20,34 @@ one.
 _NUMBER_CHARS_MAX: Final = 256
 """Only this many characters of a text are parsed as a number, so that long texts cost no more."""
 
-_NUMBER: Final = re.compile(r"\s*([+-]?(?:\d{1,40}(?:\.\d{0,40})?|\.\d{1,40})(?:[eE][+-]?\d\d?)?)")
+_LEADING_NUMBER_PATTERN: Final = re.compile(
+    r"\s*([+-]?(?:\d{1,40}(?:\.\d{0,40})?|\.\d{1,40})(?:[eE][+-]?\d\d?)?)"
+)
 _INTEGER_BITS: Final = 64
-_INTEGERS_END: Final = 1 << _INTEGER_BITS
-_FRACTION_DIGITS: Final = 4
+_INTEGER_OVERFLOW_LIMIT: Final = 1 << _INTEGER_BITS
+_DIV_PRECISION_INCREMENT: Final = 4
 """The number of decimal places that a division adds to its result, like MySQL's
 `div_precision_increment`.
 """
 
 
-def truth(value: Value) -> bool:
+def is_sql_true(value: Value) -> bool:
     """Return whether SQL treats a value as true. NULL, 0 and non-numeric strings are false."""
-    return bool(number_of(value)) if value is not None else False
+    return bool(convert_to_number(value)) if value is not None else False
 
 
-def number_of(value: Value) -> int | Decimal:
+def convert_to_number(value: Value) -> int | Decimal:
     """Convert a value to a number. A string gives the number that it starts with, or 0."""
     if isinstance(value, (int, Decimal)):
         return value
-    match = _NUMBER.match(value or "", 0, _NUMBER_CHARS_MAX)
+    match = _LEADING_NUMBER_PATTERN.match(value or "", 0, _NUMBER_CHARS_MAX)
     if match is None:
         return 0
     text = match[1]
     return int(text) if text.lstrip("+-").isdecimal() else Decimal(text)
 
 
-class Like:
+class LikePattern:
     """A compiled, case-insensitive LIKE pattern: % matches any text, _ matches any character, and a
     backslash escapes.
 
@@ -56,9 +58,11 @@ class Like:
     __slots__ = ("_any", "_end", "_letters", "_runs")
 
     def __init__(self, pattern: str) -> None:
-        """Compile a pattern. Raises error 3170 if it is longer than `PATTERN_CHARS_MAX`."""
-        if len(pattern) > PATTERN_CHARS_MAX:
-            raise too_much_work("characters in a pattern of LIKE", PATTERN_CHARS_MAX)
+        """Compile a pattern. Raises error 3170 if it is longer than `LIKE_PATTERN_CHARS_MAX`."""
+        if len(pattern) > LIKE_PATTERN_CHARS_MAX:
+            raise work_limit_exceeded_error(
+                "characters in a pattern of LIKE", LIKE_PATTERN_CHARS_MAX
+            )
         letters: dict[str, int] = {}
         runs = anything = 0
         place, index = 1, 0
@@ -89,7 +93,7 @@ class Like:
             places = (places & letters.get(letter.lower(), anything)) << 1 | places & runs
         return places
 
-    def is_end(self, places: int) -> bool:
+    def is_full_match(self, places: int) -> bool:
         """Return whether the bit mask from `follow` includes the end of the pattern, which means
         that the text matches.
         """
@@ -101,11 +105,11 @@ def _three_way_compare(left: Value, right: Value) -> int:
     if isinstance(left, str) and isinstance(right, str):
         first, second = left.lower(), right.lower()
         return (first > second) - (first < second)
-    low, high = number_of(left), number_of(right)
+    low, high = convert_to_number(left), convert_to_number(right)
     return (low > high) - (low < high)
 
 
-def _is_among(value: Value, others: Sequence[Value]) -> bool:
+def _equals_any(value: Value, others: Sequence[Value]) -> bool:
     """Return whether `value` equals any of `others`. The value may be a long string, so it is
     converted to lower case only once.
     """
@@ -123,21 +127,21 @@ def compare(operator: str, values: list[Value]) -> Value:
     """Apply a comparison, logical or arithmetic operator to its operands. None stands for NULL."""
     match operator:
         case "or":
-            if any(truth(value) for value in values):
+            if any(is_sql_true(value) for value in values):
                 return 1
             return None if None in values else 0
         case "and":
-            if any(value is not None and not truth(value) for value in values):
+            if any(value is not None and not is_sql_true(value) for value in values):
                 return 0
             return None if None in values else 1
         case "xor":
-            return None if None in values else sum(map(truth, values)) % 2
+            return None if None in values else sum(map(is_sql_true, values)) % 2
         case "not":
-            return None if values[0] is None else int(not truth(values[0]))
+            return None if values[0] is None else int(not is_sql_true(values[0]))
         case "istrue":
-            return int(truth(values[0]))
+            return int(is_sql_true(values[0]))
         case "isfalse":
-            return int(values[0] is not None and not truth(values[0]))
+            return int(values[0] is not None and not is_sql_true(values[0]))
         case "<=>":
             left, right = values
             if left is None or right is None:
@@ -147,7 +151,7 @@ def compare(operator: str, values: list[Value]) -> Value:
         return None
     if operator == "in":
         first, *others = values
-        if _is_among(first, others):
+        if _equals_any(first, others):
             return 1
         return None if None in others else 0
     if None in values:
@@ -156,8 +160,8 @@ def compare(operator: str, values: list[Value]) -> Value:
         value, low, high = values
         return int(_three_way_compare(value, low) >= 0 and _three_way_compare(value, high) <= 0)
     left, right = values
-    if operator in _ARITHMETIC:
-        return compute(operator, left, right)
+    if operator in _ARITHMETIC_OPERATORS:
+        return compute_arithmetic(operator, left, right)
     order = _three_way_compare(left, right)
     return int(
         {
@@ -172,20 +176,22 @@ def compare(operator: str, values: list[Value]) -> Value:
     )
 
 
-_ARITHMETIC: Final = frozenset({"+", "-", "*", "/", "%", "div", "|", "&", "^", "<<", ">>"})
+_ARITHMETIC_OPERATORS: Final = frozenset(
+    {"+", "-", "*", "/", "%", "div", "|", "&", "^", "<<", ">>"}
+)
 
 
-def compute(operator: str, left: Value, right: Value) -> Value:
+def compute_arithmetic(operator: str, left: Value, right: Value) -> Value:
     """Apply an arithmetic or bit operator to two values that are not NULL. Raises error 1690 on
     integer overflow.
     """
-    one, other = number_of(left), number_of(right)
+    one, other = convert_to_number(left), convert_to_number(right)
     try:
         found = _apply_arithmetic(operator, one, other)
     except ArithmeticError:
-        found = _INTEGERS_END
-    if isinstance(found, int) and abs(found) >= _INTEGERS_END:
-        raise out_of_range("BIGINT", f"({one} {operator} {other})")
+        found = _INTEGER_OVERFLOW_LIMIT
+    if isinstance(found, int) and abs(found) >= _INTEGER_OVERFLOW_LIMIT:
+        raise value_out_of_range_error("BIGINT", f"({one} {operator} {other})")
     return found
 
 
@@ -202,12 +208,14 @@ def _apply_arithmetic(
         case "/" | "%" | "div":
             return _divide(operator, one, other) if other else None
         case _:
-            return _bits(operator, int(one) % _INTEGERS_END, int(other) % _INTEGERS_END)
+            return _apply_bit_operator(
+                operator, int(one) % _INTEGER_OVERFLOW_LIMIT, int(other) % _INTEGER_OVERFLOW_LIMIT
+            )
 
 
 def _divide(operator: str, one: int | Decimal, other: int | Decimal) -> int | Decimal:
     if operator == "/":
-        digits = _FRACTION_DIGITS - min(0, int(Decimal(one).as_tuple().exponent))
+        digits = _DIV_PRECISION_INCREMENT - min(0, int(Decimal(one).as_tuple().exponent))
         return (Decimal(one) / Decimal(other)).quantize(Decimal(1).scaleb(-digits))
     if isinstance(one, int) and isinstance(other, int):
         whole = abs(one) // abs(other)
@@ -217,10 +225,10 @@ def _divide(operator: str, one: int | Decimal, other: int | Decimal) -> int | De
     return int(exact[0] / exact[1]) if operator == "div" else exact[0] % exact[1]
 
 
-def _bits(operator: str, one: int, other: int) -> int:
+def _apply_bit_operator(operator: str, one: int, other: int) -> int:
     match operator:
         case "<<":
-            return (one << other) % _INTEGERS_END if other < _INTEGER_BITS else 0
+            return (one << other) % _INTEGER_OVERFLOW_LIMIT if other < _INTEGER_BITS else 0
         case ">>":
             return one >> min(other, _INTEGER_BITS)
         case "|":

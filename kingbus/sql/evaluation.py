@@ -12,15 +12,15 @@ from typing import Final
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
     MySQLError,
-    not_supported,
+    not_supported_error,
     result_too_large,
     unknown_column,
     wrong_parameter_count,
 )
 from kingbus.mysql.resultset import Column, Value
-from kingbus.sql.budget import Budget
-from kingbus.sql.conditions import Like, compare, number_of
-from kingbus.sql.functions import add_interval, called, function_named
+from kingbus.sql.budget import StatementBudget
+from kingbus.sql.conditions import LikePattern, compare, convert_to_number
+from kingbus.sql.functions import add_interval, called, look_up_sql_function
 from kingbus.sql.gtid_functions import binlog_gtid_pos, gtid_subset, gtid_subtract
 from kingbus.sql.session import Connections, Session
 from kingbus.sql.syntax_tree import (
@@ -43,11 +43,11 @@ ARGUMENT_CHARS_MAX: Final = STATEMENT_CHARS_MAX
 statement. Without it, variables and nested calls could produce far more text.
 """
 
-_VARIABLE_BYTES: Final = 87380
-_USER_VARIABLE_BYTES: Final = 201326580
+_SYSTEM_VARIABLE_COLUMN_BYTES: Final = 87380
+_USER_VARIABLE_COLUMN_BYTES: Final = 201326580
 """The column length that MySQL 9.7 reports for a user variable."""
 
-_LIKE_CHARS: Final = 4096
+_LIKE_CHARS_PER_YIELD: Final = 4096
 """The number of characters that LIKE matches before it charges the budget and may yield to other
 tasks.
 """
@@ -66,7 +66,7 @@ class Scope:
 
     session: Session
     connections: Connections
-    budget: Budget
+    budget: StatementBudget
     clause: str = "field list"
     columns: Sequence[Column] = ()
     names: Mapping[str, int] = field(default_factory=dict)
@@ -110,8 +110,8 @@ class Scope:
 
 async def evaluate(expression: Expression, scope: Scope) -> Value:
     """Evaluate an expression and return its value. Raises MySQLError."""
-    scope.budget.spend(1, "expressions")
-    if scope.budget.is_turn:
+    scope.budget.charge_steps(1, "expressions")
+    if scope.budget.should_yield:
         await scope.budget.turn()
     match expression:
         case Literal(value=value):
@@ -123,20 +123,20 @@ async def evaluate(expression: Expression, scope: Scope) -> Value:
         case SystemVariable(scope=which, name=name):
             return scope.session.system_variables.select(name, which)
         case Call():
-            return await _call(expression, scope)
+            return await _evaluate_function_call(expression, scope)
         case Operation():
-            return await _operation(expression, scope)
+            return await _evaluate_operation(expression, scope)
         case Case():
-            return await _case(expression, scope)
+            return await _evaluate_case(expression, scope)
         case Subquery():
-            rows = await _rows(expression, scope)
+            rows = await _run_subquery(expression, scope)
             if expression.exists:
                 return int(bool(rows))
             if len(rows) > 1:
                 raise MySQLError(1242, "21000", "Subquery returns more than 1 row")
             return rows[0][0] if rows else None
         case Star():
-            raise not_supported("* inside an expression")
+            raise not_supported_error("* inside an expression")
 
 
 async def evaluate_all(
@@ -156,26 +156,26 @@ async def evaluate_all(
     return values
 
 
-async def _rows(subquery: Subquery, scope: Scope) -> Sequence[Row]:
+async def _run_subquery(subquery: Subquery, scope: Scope) -> Sequence[Row]:
     if scope.query is None:
-        raise not_supported("a query inside this statement")
+        raise not_supported_error("a query inside this statement")
     return await scope.query(subquery.select, scope)
 
 
-async def _operation(operation: Operation, scope: Scope) -> Value:
+async def _evaluate_operation(operation: Operation, scope: Scope) -> Value:
     operator, operands = operation.operator, operation.operands
     match operator, operands:
         case "in", (first, Subquery() as subquery):
-            rows = await _rows(subquery, scope)
+            rows = await _run_subquery(subquery, scope)
             values = [await evaluate(first, scope), *(row[0] for row in rows)]
             return await _compare_within_budget("in", values, scope)
         case (("+" | "-"), (moment, Operation("interval", (number, Literal(value=unit))))):
             value, count = await evaluate(moment, scope), await evaluate(number, scope)
             if count is not None and operator == "-":
-                count = -number_of(count)
+                count = -convert_to_number(count)
             return add_interval(value, count, str(unit))
         case "interval", _:
-            raise not_supported("INTERVAL here")
+            raise not_supported_error("INTERVAL here")
     values = await evaluate_all(operands, scope, ARGUMENT_CHARS_MAX, of=operator)
     if operator == "like":
         text, pattern = values
@@ -188,8 +188,8 @@ async def _compare_within_budget(operator: str, values: list[Value], scope: Scop
     reads them completely.
     """
     characters = sum(len(value) for value in values if isinstance(value, str))
-    scope.budget.spend(1 + (characters >> 6), operator.upper())
-    if scope.budget.is_turn:
+    scope.budget.charge_steps(1 + (characters >> 6), operator.upper())
+    if scope.budget.should_yield:
         await scope.budget.turn()
     return compare(operator, values)
 
@@ -199,19 +199,19 @@ async def like(text: str, pattern: Value, scope: Scope) -> int:
     tasks can run.
     """
     length = len(str(pattern))
-    found = Like(str(pattern))
+    found = LikePattern(str(pattern))
     places, steps_each = 1, 1 + length // 1024
-    scope.budget.spend(length // 8, "LIKE")
-    for start in range(0, len(text), _LIKE_CHARS):
-        piece = text[start : start + _LIKE_CHARS]
-        scope.budget.spend(len(piece) * steps_each // 4, "LIKE")
-        if scope.budget.is_turn:
+    scope.budget.charge_steps(length // 8, "LIKE")
+    for start in range(0, len(text), _LIKE_CHARS_PER_YIELD):
+        piece = text[start : start + _LIKE_CHARS_PER_YIELD]
+        scope.budget.charge_steps(len(piece) * steps_each // 4, "LIKE")
+        if scope.budget.should_yield:
             await scope.budget.turn()
         places = found.follow(piece, places)
-    return int(found.is_end(places))
+    return int(found.is_full_match(places))
 
 
-async def _case(case: Case, scope: Scope) -> Value:
+async def _evaluate_case(case: Case, scope: Scope) -> Value:
     subject = None if case.subject is None else await evaluate(case.subject, scope)
     for when, then in case.branches:
         value = await evaluate(when, scope)
@@ -230,17 +230,17 @@ _GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, Scope], Awaitable[Value
     "gtid_subset": lambda one, other, scope: gtid_subset(one, other, scope.budget),
     "gtid_subtract": lambda one, other, scope: gtid_subtract(one, other, scope.budget),
 }
-_AGGREGATES: Final = frozenset({"count", "max", "min", "sum", "avg", "group_concat"})
+_AGGREGATE_FUNCTION_NAMES: Final = frozenset({"count", "max", "min", "sum", "avg", "group_concat"})
 _GROUP_CONCAT_CHARS: Final = 1024
 """The maximum length of a GROUP_CONCAT result, which is MySQL's default for
 `@@group_concat_max_len`.
 """
 
 
-async def _call(call: Call, scope: Scope) -> Value:
+async def _evaluate_function_call(call: Call, scope: Scope) -> Value:
     name, arguments = call.name, call.arguments
-    if name in _AGGREGATES:
-        return await _aggregate(call, scope)
+    if name in _AGGREGATE_FUNCTION_NAMES:
+        return await _evaluate_aggregate(call, scope)
     if slow := _GTID_FUNCTIONS.get(name):
         if len(arguments) != 2:
             raise wrong_parameter_count(name)
@@ -251,10 +251,10 @@ async def _call(call: Call, scope: Scope) -> Value:
     if name in {"date_add", "date_sub"} and len(arguments) == 2:
         operator = "+" if name == "date_add" else "-"
         return await evaluate(Operation(operator, arguments), scope)
-    function = function_named(name, arguments)
+    function = look_up_sql_function(name, arguments)
     values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
     characters = sum(len(value) for value in values if isinstance(value, str))
-    scope.budget.spend(characters >> 6, name.upper())
+    scope.budget.charge_steps(characters >> 6, name.upper())
     return _charge_result(called(name, function, scope.session, values), name, scope)
 
 
@@ -268,7 +268,7 @@ def has_aggregate(expression: Expression | None) -> bool:
     """Return whether the expression contains an aggregate function such as COUNT or MAX."""
     match expression:
         case Call(name=name, arguments=inside):
-            return name in _AGGREGATES or any(map(has_aggregate, inside))
+            return name in _AGGREGATE_FUNCTION_NAMES or any(map(has_aggregate, inside))
         case Operation(operands=inside):
             return any(map(has_aggregate, inside))
         case Case():
@@ -282,7 +282,7 @@ def _case_expressions(case: Case) -> list[Expression]:
     return [*subject, *(each for branch in case.branches for each in branch), case.otherwise]
 
 
-async def _aggregate(call: Call, scope: Scope) -> Value:
+async def _evaluate_aggregate(call: Call, scope: Scope) -> Value:
     if len(call.arguments) != 1:
         raise wrong_parameter_count(call.name)
     if scope.rows is None:
@@ -299,7 +299,7 @@ async def _aggregate(call: Call, scope: Scope) -> Value:
         value = await evaluate(argument, replace(scope, row=row, rows=None))
         if value is not None and not (call.distinct and value in values):
             values.append(value)
-            scope.budget.spend(len(values) // 32 if call.distinct else 0, "DISTINCT")
+            scope.budget.charge_steps(len(values) // 32 if call.distinct else 0, "DISTINCT")
     if call.name == "count":
         return len(values)
     if not values:
@@ -316,7 +316,7 @@ async def _aggregate(call: Call, scope: Scope) -> Value:
         case "group_concat":
             return _group_concat(values)
         case name:
-            total = Decimal(sum(map(number_of, values)))
+            total = Decimal(sum(map(convert_to_number, values)))
             return total if name == "sum" else compare("/", [total, len(values)])
 
 
@@ -337,11 +337,13 @@ def _group_concat(values: Sequence[Value]) -> str:
 # The code below describes the columns of a result set.
 
 
-def column_of(expression: Expression, label: str, value: Value, scope: Scope) -> Column:
+def describe_result_column(
+    expression: Expression, label: str, value: Value, scope: Scope
+) -> Column:
     """Describe the result column of an expression, with the type that real servers report. Raises
     error 1054 for an unknown column.
     """
-    _check(expression, scope)
+    _check_column_references(expression, scope)
     match expression, value:
         case Word(text=text), _:
             column = scope.column(expression)
@@ -350,47 +352,49 @@ def column_of(expression: Expression, label: str, value: Value, scope: Scope) ->
         case Literal(value=None), _:
             return Column(name=label, type=ColumnType.NULL)
         case Literal(value=constant), None:
-            return column_of(expression, label, constant, scope)
+            return describe_result_column(expression, label, constant, scope)
         case SystemVariable(), int():
             return Column(name=label, type=ColumnType.LONGLONG, flags=ColumnFlag.UNSIGNED)
         case SystemVariable(), _:
-            return Column(name=label, length=_VARIABLE_BYTES)
+            return Column(name=label, length=_SYSTEM_VARIABLE_COLUMN_BYTES)
         case UserVariable(), None:
-            return Column(name=label, length=_USER_VARIABLE_BYTES)
+            return Column(name=label, length=_USER_VARIABLE_COLUMN_BYTES)
         case UserVariable(), str():
-            return Column(name=label, type=ColumnType.LONG_BLOB, length=_USER_VARIABLE_BYTES)
+            return Column(name=label, type=ColumnType.LONG_BLOB, length=_USER_VARIABLE_COLUMN_BYTES)
         case _:
-            kind = _type_of(expression, value, scope)
+            kind = _infer_column_type(expression, value, scope)
             is_number = kind in {ColumnType.LONGLONG, ColumnType.DATETIME}
             flags = ColumnFlag.NOT_NULL if is_number and value is not None else ColumnFlag(0)
             return Column(name=label, type=kind, flags=flags)
 
 
-_NUMBERS: Final = frozenset({"count", "gtid_subset"})
+_INTEGER_RESULT_FUNCTIONS: Final = frozenset({"count", "gtid_subset"})
 
 
-def _type_of(expression: Expression, value: Value, scope: Scope) -> ColumnType:
+def _infer_column_type(expression: Expression, value: Value, scope: Scope) -> ColumnType:
     """Determine the column type of an expression, even if its value is NULL or there is no row."""
     match expression, value:
         case Word(), _:
             return scope.column(expression).type
         case Call(name=("max" | "min" | "nullif"), arguments=(first, *_)), _:
-            return _type_of(first, value, scope)
+            return _infer_column_type(first, value, scope)
         case Literal(value=constant), _:
             return ColumnType.NULL if constant is None else _type_of_value(constant)
         case Call(name=("coalesce" | "ifnull"), arguments=arguments), _:
-            kinds = {_type_of(each, value, scope) for each in arguments} - {ColumnType.NULL}
+            kinds = {_infer_column_type(each, value, scope) for each in arguments} - {
+                ColumnType.NULL
+            }
             if kinds == {ColumnType.LONG, ColumnType.LONGLONG}:
                 return ColumnType.LONGLONG
             return kinds.pop() if len(kinds) == 1 else _type_of_value(value)
         case Call(name=("sum" | "avg")), _:
             return ColumnType.NEWDECIMAL
-        case Call(name=name), _ if name in _NUMBERS:
+        case Call(name=name), _ if name in _INTEGER_RESULT_FUNCTIONS:
             return ColumnType.LONGLONG
         case Call(name=name, arguments=arguments), _ if (
             name not in _GTID_FUNCTIONS and name not in {"date_add", "date_sub", "group_concat"}
         ):
-            found = function_named(name, arguments).type
+            found = look_up_sql_function(name, arguments).type
             if found is not None:
                 return found
         case Operation(operator=("+" | "-" | "*" | "/" | "%")), str():
@@ -408,20 +412,20 @@ def _type_of_value(value: Value) -> ColumnType:
     return ColumnType.LONGLONG if isinstance(value, int) else ColumnType.VAR_STRING
 
 
-def _check(expression: Expression, scope: Scope) -> None:
+def _check_column_references(expression: Expression, scope: Scope) -> None:
     """Check that the expression's columns exist, even if there is no row."""
     match expression:
         case Word():
             scope.column(expression)
         case Call(arguments=inside) | Operation(operands=inside):
             for each in inside:
-                _check(each, scope)
+                _check_column_references(each, scope)
         case Case():
             for each in _case_expressions(expression):
-                _check(each, scope)
+                _check_column_references(each, scope)
 
 
 def check(expression: Expression | None, scope: Scope) -> None:
     """Raise error 1054 if the expression refers to an unknown column."""
     if expression is not None:
-        _check(expression, scope)
+        _check_column_references(expression, scope)

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from decimal import Decimal
 from typing import Final
 
-from kingbus.mysql.errors import not_supported, too_much_work
+from kingbus.mysql.errors import not_supported_error, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
 from kingbus.sql.syntax_tree import (
     Call,
@@ -24,9 +24,9 @@ from kingbus.sql.syntax_tree import (
     UserVariable,
     Word,
 )
-from kingbus.sql.tokens import Kind, TokenReader, number_value
+from kingbus.sql.tokens import Kind, TokenReader, parse_integer_token
 
-DEPTH_MAX: Final = 32
+NESTING_DEPTH_MAX: Final = 32
 """The maximum nesting depth of parentheses, function calls, subqueries, and operands of NOT, BINARY
 and INTERVAL.
 """
@@ -37,9 +37,9 @@ limit.
 """
 
 
-_DECIMAL: Final = re.compile(r"\d{0,40}\.\d{0,30}", re.ASCII)
+_DECIMAL_LITERAL_PATTERN: Final = re.compile(r"\d{0,40}\.\d{0,30}", re.ASCII)
 
-_RANKS: Final = {
+_OPERATOR_PRECEDENCE: Final = {
     "OR": 1,
     "||": 1,
     "XOR": 2,
@@ -80,15 +80,15 @@ _RANKS: Final = {
 between AND and the comparisons.
 """
 
-_NEGATION_RANK: Final = 5
-OPERAND_RANK: Final = 10
+_NOT_OPERAND_PRECEDENCE: Final = 5
+SUM_OPERAND_PRECEDENCE: Final = 10
 """The minimum precedence of an operand of plus or minus. Parsing at this rank stops before a `+` or
 `-`.
 """
-_CAST_RANK: Final = 12
+_COLLATE_PRECEDENCE: Final = 12
 """Precedence of BINARY and COLLATE."""
 
-_LOGICAL: Final = {"OR": "or", "||": "or", "XOR": "xor", "AND": "and", "&&": "and"}
+_LOGICAL_OPERATORS: Final = {"OR": "or", "||": "or", "XOR": "xor", "AND": "and", "&&": "and"}
 
 _NO_ARGUMENT_WORDS: Final = frozenset(
     {
@@ -105,7 +105,7 @@ _NO_ARGUMENT_WORDS: Final = frozenset(
 )
 """The functions that may be called without parentheses."""
 
-CLAUSES: Final = frozenset(
+CLAUSE_KEYWORDS: Final = frozenset(
     {
         "AS",
         "BY",
@@ -136,7 +136,7 @@ CLAUSES: Final = frozenset(
 )
 """The reserved words of a query's clauses. They can be used as names only if they are quoted."""
 
-_NON_VALUE_WORDS: Final = CLAUSES - {"ON", "LEFT", "RIGHT"}
+_NON_VALUE_WORDS: Final = CLAUSE_KEYWORDS - {"ON", "LEFT", "RIGHT"}
 """The reserved words that cannot begin a value. ON is allowed as a value in SET, and LEFT and RIGHT
 are also functions.
 """
@@ -148,16 +148,16 @@ _UNSUPPORTED_CALLS: Final = frozenset(
 with a relay.
 """
 
-_UNITS_FIRST: Final = frozenset({"extract", "timestampdiff", "timestampadd"})
+_FUNCTIONS_WITH_UNIT_ARGUMENT: Final = frozenset({"extract", "timestampdiff", "timestampadd"})
 """Functions whose first argument is a word such as DAY."""
 
 _LITERAL_TYPE_WORDS: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
 """Words that may precede a string to give its type."""
 
 
-def _number(text: str) -> Value:
+def _parse_number_literal(text: str) -> Value:
     """Convert a numeric literal to an int or a Decimal. Other forms of numbers stay strings."""
-    return Decimal(text) if _DECIMAL.fullmatch(text) else number_value(text)
+    return Decimal(text) if _DECIMAL_LITERAL_PATTERN.fullmatch(text) else parse_integer_token(text)
 
 
 class ExpressionReader(TokenReader, ABC):
@@ -169,53 +169,53 @@ class ExpressionReader(TokenReader, ABC):
 
     def expression(self, rank: int = 1) -> Expression:
         """Parse an expression whose operators have at least the precedence `rank`."""
-        self.deepen()
+        self.enter_nesting_level()
         found = self._binary(rank)
         self.depth -= 1
         return found
 
-    def deepen(self) -> None:
-        """Enter one more level of nesting. Raises error 3170 beyond `DEPTH_MAX` levels."""
+    def enter_nesting_level(self) -> None:
+        """Enter one more level of nesting. Raises error 3170 beyond `NESTING_DEPTH_MAX` levels."""
         self.depth += 1
-        if self.depth > DEPTH_MAX:
-            raise too_much_work("expressions inside each other", DEPTH_MAX)
+        if self.depth > NESTING_DEPTH_MAX:
+            raise work_limit_exceeded_error("expressions inside each other", NESTING_DEPTH_MAX)
 
     def _binary(self, rank: int) -> Expression:
-        left = self._unary_expression()
+        left = self._parse_unary_expression()
         links = 0
         while True:
             token = self.next
             if token.kind not in {Kind.OPERATOR, Kind.WORD}:
                 return left
             operator = token.text.upper()
-            found = _RANKS.get(operator, 0)
+            found = _OPERATOR_PRECEDENCE.get(operator, 0)
             if found < rank or not found:
                 if operator == ":=":
-                    raise not_supported(":= inside an expression")
+                    raise not_supported_error(":= inside an expression")
                 return left
-            if logical := _LOGICAL.get(operator):
-                left = self._logical_chain(logical, found, left)
+            if logical := _LOGICAL_OPERATORS.get(operator):
+                left = self._parse_logical_chain(logical, found, left)
                 continue
             links += 1
             if links > CHAINED_OPERATORS_MAX:
-                raise too_much_work("operators in a row", CHAINED_OPERATORS_MAX)
+                raise work_limit_exceeded_error("operators in a row", CHAINED_OPERATORS_MAX)
             self.take()
-            left = self._binary_operation(operator, found, left)
+            left = self._parse_binary_operation(operator, found, left)
 
-    def _logical_chain(self, operator: str, rank: int, first: Expression) -> Expression:
+    def _parse_logical_chain(self, operator: str, rank: int, first: Expression) -> Expression:
         """Parse a chain of AND, OR or XOR into one operation with all operands, because a tree of
         pairs would be as deep as the chain is long.
         """
         operands = [first]
         while (
             self.next.kind in {Kind.OPERATOR, Kind.WORD}
-            and _LOGICAL.get(self.next.text.upper()) == operator
+            and _LOGICAL_OPERATORS.get(self.next.text.upper()) == operator
         ):
             self.take()
             operands.append(self._binary(rank + 1))
         return Operation(operator, tuple(operands))
 
-    def _binary_operation(self, operator: str, rank: int, left: Expression) -> Expression:
+    def _parse_binary_operation(self, operator: str, rank: int, left: Expression) -> Expression:
         """Parse the rest of a binary operation, after its left operand and its operator."""
         negated = operator == "NOT"
         if negated:
@@ -223,31 +223,31 @@ class ExpressionReader(TokenReader, ABC):
         found: Expression
         match operator:
             case "IN":
-                found = Operation("in", (left, *self._arguments()))
+                found = Operation("in", (left, *self._parse_argument_list()))
             case "LIKE":
                 found = Operation("like", (left, self._binary(rank + 1)))
                 if self.word("ESCAPE") and self.string() != "\\":
-                    raise not_supported("LIKE with another ESCAPE")
+                    raise not_supported_error("LIKE with another ESCAPE")
             case "BETWEEN":
                 low = self._binary(rank + 1)
                 self.expect_word("AND")
                 found = Operation("between", (left, low, self._binary(rank + 1)))
             case "IS":
                 negated = bool(self.word("NOT"))
-                found = self._is(left)
+                found = self._parse_is_predicate(left)
             case "COLLATE":
                 self.text()
                 return left
             case "REGEXP" | "RLIKE" | "SOUNDS" | "MEMBER":
-                raise not_supported(operator)
+                raise not_supported_error(operator)
             case _:
                 if self.next.is_word("ANY", "ALL", "SOME"):
-                    raise not_supported(self.next.text.upper())
+                    raise not_supported_error(self.next.text.upper())
                 name = {"MOD": "%", "!=": "<>"}.get(operator, operator.lower())
                 return Operation(name, (left, self._binary(rank + 1)))
         return Operation("not", (found,)) if negated else found
 
-    def _is(self, left: Expression) -> Expression:
+    def _parse_is_predicate(self, left: Expression) -> Expression:
         match self.expect_word("NULL", "TRUE", "FALSE", "UNKNOWN"):
             case "NULL" | "UNKNOWN":
                 return Operation("<=>", (left, Literal(None)))
@@ -256,12 +256,12 @@ class ExpressionReader(TokenReader, ABC):
             case _:
                 return Operation("isfalse", (left,))
 
-    def _unary_expression(self) -> Expression:
+    def _parse_unary_expression(self) -> Expression:
         negated = is_not = False
         while self.word("NOT"):
             negated, is_not = not negated, True
         if is_not:
-            found = self.expression(_NEGATION_RANK)
+            found = self.expression(_NOT_OPERAND_PRECEDENCE)
             return Operation("not", (found,)) if negated else found
         while self.operator("!"):
             negated, is_not = not negated, True
@@ -274,7 +274,7 @@ class ExpressionReader(TokenReader, ABC):
             case Kind.STRING:
                 return Literal(self.text())
             case Kind.NUMBER:
-                return Literal(_number(self.take().text))
+                return Literal(_parse_number_literal(self.take().text))
             case Kind.USER_VARIABLE:
                 return UserVariable(self.take().text)
             case Kind.SYSTEM_VARIABLE:
@@ -283,18 +283,18 @@ class ExpressionReader(TokenReader, ABC):
             case Kind.QUOTED:
                 return self._name(self.take().text)
             case Kind.WORD:
-                return self._word_value()
+                return self._parse_keyword_or_name()
             case _:
-                return self._operator_value()
+                return self._parse_signed_or_parenthesized()
 
-    def _operator_value(self) -> Expression:
+    def _parse_signed_or_parenthesized(self) -> Expression:
         if self.operator("("):
             if self.next.is_word("SELECT"):
                 found: Expression = Subquery(self.query())
             else:
                 found = self.expression()
                 if self.next.kind is Kind.OPERATOR and self.next.text == ",":
-                    raise not_supported("rows of several values")
+                    raise not_supported_error("rows of several values")
             self.expect_operator(")")
             return found
         negative = False
@@ -311,7 +311,7 @@ class ExpressionReader(TokenReader, ABC):
             return Literal(f"-{number}" if isinstance(number, str) else -number)
         return Operation("-", (Literal(0), value))
 
-    def _word_value(self) -> Expression:
+    def _parse_keyword_or_name(self) -> Expression:
         token = self.take()
         word = token.text.upper()
         if self.next.kind is Kind.OPERATOR and self.next.text == "(":
@@ -326,12 +326,12 @@ class ExpressionReader(TokenReader, ABC):
             case "FALSE":
                 return Literal(0)
             case "CASE":
-                return self._case()
+                return self._parse_case_expression()
             case "INTERVAL":
-                number = self.expression(OPERAND_RANK)
+                number = self.expression(SUM_OPERAND_PRECEDENCE)
                 return Operation("interval", (number, Literal(self.text().upper())))
             case "BINARY":
-                return self.expression(_CAST_RANK)
+                return self.expression(_COLLATE_PRECEDENCE)
             case _ if word in _NON_VALUE_WORDS:
                 self.index -= 1
                 raise self.error()
@@ -349,7 +349,7 @@ class ExpressionReader(TokenReader, ABC):
             names.append(self.text())
         return Word(names[-1], names[-2] if len(names) > 1 else "")
 
-    def _case(self) -> Case:
+    def _parse_case_expression(self) -> Case:
         subject = None if self.next.is_word("WHEN") else self.expression()
         branches = []
         while self.word("WHEN"):
@@ -364,7 +364,7 @@ class ExpressionReader(TokenReader, ABC):
 
     def _call(self, word: str) -> Expression:
         if word in _UNSUPPORTED_CALLS:
-            raise not_supported(word)
+            raise not_supported_error(word)
         if word == "EXISTS":
             self.expect_operator("(")
             found = Subquery(self.query(), exists=True)
@@ -373,14 +373,14 @@ class ExpressionReader(TokenReader, ABC):
         name = word.lower()
         start = self.index + 1
         distinct = self.tokens[start].is_word("DISTINCT")
-        arguments = self._arguments()
+        arguments = self._parse_argument_list()
         if self.next.is_word("OVER"):
-            raise not_supported("OVER")
-        if name in _UNITS_FIRST and arguments and isinstance(arguments[0], Word):
+            raise not_supported_error("OVER")
+        if name in _FUNCTIONS_WITH_UNIT_ARGUMENT and arguments and isinstance(arguments[0], Word):
             arguments = (Literal(arguments[0].text.upper()), *arguments[1:])
         return Call(name, arguments, distinct)
 
-    def _arguments(self) -> tuple[Expression, ...]:
+    def _parse_argument_list(self) -> tuple[Expression, ...]:
         self.expect_operator("(")
         if self.operator(")"):
             return ()
@@ -389,19 +389,19 @@ class ExpressionReader(TokenReader, ABC):
             self.expect_operator(")")
             return (query,)
         self.word("DISTINCT")
-        arguments = [self._argument()]
+        arguments = [self._parse_argument()]
         # In SUBSTRING(text FROM 2 FOR 3) and EXTRACT(DAY FROM time), FROM and FOR separate
         # arguments like commas.
         while self.operator(",") or self.word("FROM", "FOR"):
-            arguments.append(self._argument())
+            arguments.append(self._parse_argument())
         if self.word("AS", "USING"):
             arguments.append(Literal(self._type()))
         elif self.next.is_word("ORDER", "SEPARATOR"):
-            raise not_supported(f"{self.next.text.upper()} in a function")
+            raise not_supported_error(f"{self.next.text.upper()} in a function")
         self.expect_operator(")")
         return tuple(arguments)
 
-    def _argument(self) -> Expression:
+    def _parse_argument(self) -> Expression:
         if self.operator("*"):
             return Star()
         return self.expression()

@@ -16,23 +16,23 @@ replication-manager, only its statement is replayed.
 import re
 from typing import Final
 
-_LOGS_APPLIED: Final = frozenset({"log_replica_updates", "log_slave_updates"})
+_LOG_REPLICA_UPDATES_NAMES: Final = frozenset({"log_replica_updates", "log_slave_updates"})
 
-_TOOLS: Final = (
+_FAILOVER_TOOL_QUERIES: Final = (
     # This pattern matches the query with which orchestrator inspects a server. log_bin stays ON,
     # because otherwise orchestrator would not read the relay's position.
     (
         re.compile(r"select @@global\.hostname, ifnull\(@@global\.report_host, ''\), "),
-        _LOGS_APPLIED,
+        _LOG_REPLICA_UPDATES_NAMES,
     ),
     # This pattern matches the queries of replication-manager. log_bin must appear as OFF too,
     # because the tool only warns about log_replica_updates and would still promote the relay.
-    (re.compile(r"SELECT /\*replication-manager\*/"), _LOGS_APPLIED | {"log_bin"}),
+    (re.compile(r"SELECT /\*replication-manager\*/"), _LOG_REPLICA_UPDATES_NAMES | {"log_bin"}),
 )
 
 
-def switched_off(sql: str) -> frozenset[str]:
+def variables_to_report_off(sql: str) -> frozenset[str]:
     """Return the names of the system variables that must appear as OFF in the answer to this
     statement.
     """
-    return next((names for start, names in _TOOLS if start.match(sql)), frozenset())
+    return next((names for start, names in _FAILOVER_TOOL_QUERIES if start.match(sql)), frozenset())

@@ -14,12 +14,12 @@ from uuid import UUID
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, is_key
+from kingbus.binlog.mariadb_gtid import MARIADB, is_mariadb_key
 from kingbus.mysql.commands import GTID_SERVERS_MAX
-from kingbus.mysql.errors import malformed_gtid_set, too_much_work, unknown_function
+from kingbus.mysql.errors import malformed_gtid_set, unknown_function, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
-from kingbus.sql.budget import Budget
-from kingbus.sql.conditions import number_of
+from kingbus.sql.budget import StatementBudget
+from kingbus.sql.conditions import convert_to_number
 from kingbus.sql.session import ServerProperties
 
 PIECE_CHARS: Final = 8192
@@ -30,12 +30,12 @@ microsecond per character.
 _INTERVALS_PER_YIELD: Final = 4096
 """The number of GTID intervals that are formatted without yielding."""
 
-_TAGS: Final = re.compile(r"(?:^|:)\s*([A-Za-z_]\w*)\s*(?=:)", re.ASCII)
-_TAGGED_FORM: Final = 1
+_GTID_TAG_PATTERN: Final = re.compile(r"(?:^|:)\s*([A-Za-z_]\w*)\s*(?=:)", re.ASCII)
+_TAGGED_ENCODING_MARKER: Final = 1
 _INTERVAL_BYTES: Final = 16
 
 
-def pieces(text: str) -> Iterator[str]:
+def split_gtid_set_text(text: str) -> Iterator[str]:
     """Split the text of a GTID set into smaller valid sets, none of them much longer than
     `PIECE_CHARS`.
     """
@@ -59,7 +59,7 @@ def _split_intervals(group: str) -> Iterator[str]:
     """
     uuid, _, numbers = group.partition(":")
     if len(uuid.strip()) not in {32, 36}:
-        raise too_much_work("intervals of a GTID set", PIECE_CHARS)
+        raise work_limit_exceeded_error("intervals of a GTID set", PIECE_CHARS)
     at, tag = 0, ""
     while at < len(numbers):
         end = numbers.find(":", at + PIECE_CHARS)
@@ -72,12 +72,12 @@ def _split_intervals(group: str) -> Iterator[str]:
             piece, end = first, at + len(first)
         named = f"{tag}:" if tag and piece.strip()[:1].isdecimal() else ""
         yield f"{uuid}:{named}{piece}"
-        tags = _TAGS.findall(f"{piece}:")
+        tags = _GTID_TAG_PATTERN.findall(f"{piece}:")
         tag = tags[-1] if tags else tag
         at = end + 1
 
 
-def _is_plain(piece: str) -> bool:
+def _has_only_ascending_numbers(piece: str) -> bool:
     """Return whether the text has only ascending numbers of one server UUID, a form that parses
     much faster.
     """
@@ -88,38 +88,40 @@ def _is_plain(piece: str) -> bool:
     return bool((found[1:] >= found[:-1]).all())
 
 
-async def gtid_set(value: Value, budget: Budget) -> GtidSet:
+async def gtid_set(value: Value, budget: StatementBudget) -> GtidSet:
     """Parse a GTID set within the statement's budget. Raises error 1772 if it is malformed, and
     3170 if it is too large.
     """
     text = str(value)
     try:
         if len(text) <= PIECE_CHARS:
-            budget.spend(len(text) // 8 + 1, "GTID sets")
+            budget.charge_steps(len(text) // 8 + 1, "GTID sets")
             return GtidSet.parse(text)
         count, encoded = 0, []
-        for piece in pieces(text):
-            budget.spend(len(piece) // (16 if _is_plain(piece) else 1), "GTID sets")
-            if budget.is_turn:
+        for piece in split_gtid_set_text(text):
+            budget.charge_steps(
+                len(piece) // (16 if _has_only_ascending_numbers(piece) else 1), "GTID sets"
+            )
+            if budget.should_yield:
                 await budget.turn()
-            groups, body = _groups(GtidSet.parse(piece))
+            groups, body = _encode_tagged_groups(GtidSet.parse(piece))
             count += groups
             if count > GTID_SERVERS_MAX + len(text) // PIECE_CHARS:
-                raise too_much_work("server uuids of a GTID set", GTID_SERVERS_MAX)
+                raise work_limit_exceeded_error("server uuids of a GTID set", GTID_SERVERS_MAX)
             encoded.append(body)
-        head = _TAGGED_FORM << 56 | count << 8 | _TAGGED_FORM
+        head = _TAGGED_ENCODING_MARKER << 56 | count << 8 | _TAGGED_ENCODING_MARKER
         return GtidSet.decode(head.to_bytes(8, "little") + b"".join(encoded))
     except MalformedGtidSetError:
         raise malformed_gtid_set(text) from None
 
 
-def _groups(found: GtidSet) -> tuple[int, bytes]:
+def _encode_tagged_groups(found: GtidSet) -> tuple[int, bytes]:
     """Return the number of (UUID, tag) groups in a set, and the groups in the tagged binary
     encoding without its header.
     """
     encoded = found.encode()
     head = int.from_bytes(encoded[:8], "little")
-    if head >> 56 == _TAGGED_FORM:
+    if head >> 56 == _TAGGED_ENCODING_MARKER:
         return (head >> 8) & 0xFFFF_FFFF_FFFF, encoded[8:]
     at, body = 8, bytearray()
     for _ in range(head):
@@ -130,22 +132,22 @@ def _groups(found: GtidSet) -> tuple[int, bytes]:
     return head, bytes(body)
 
 
-async def gtid_subset(first: Value, second: Value, budget: Budget) -> int:
+async def gtid_subset(first: Value, second: Value, budget: StatementBudget) -> int:
     """Implement GTID_SUBSET: return 1 if the first set is a subset of the second, and otherwise
     0.
     """
     sets = await gtid_set(first, budget), await gtid_set(second, budget)
-    budget.spend((len(str(first)) + len(str(second))) // 256, "GTID sets")
+    budget.charge_steps((len(str(first)) + len(str(second))) // 256, "GTID sets")
     return int(sets[1].contains(sets[0]))
 
 
-async def gtid_subtract(first: Value, second: Value, budget: Budget) -> str:
+async def gtid_subtract(first: Value, second: Value, budget: StatementBudget) -> str:
     """Implement GTID_SUBTRACT: return the GTIDs of the first set that are not in the second."""
     sets = await gtid_set(first, budget), await gtid_set(second, budget)
-    budget.spend((len(str(first)) + len(str(second))) // 64, "GTID sets")
-    if budget.is_turn:
+    budget.charge_steps((len(str(first)) + len(str(second))) // 64, "GTID sets")
+    if budget.should_yield:
         await budget.turn()
-    return await gtid_text(sets[0].subtract(sets[1]), budget)
+    return await format_gtid_set_in_budget(sets[0].subtract(sets[1]), budget)
 
 
 async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProperties) -> str:
@@ -154,7 +156,7 @@ async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProper
     Raises error 1305 if that position is unknown, after which a replica continues without GTIDs.
     """
     found: str | None = None
-    number = number_of(position)
+    number = convert_to_number(position)
     if properties.flavor == MARIADB and isinstance(number, int) and number >= 0:
         found = await properties.binlog_gtid_pos(str(file), number)
     if found is None:
@@ -162,16 +164,16 @@ async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProper
     return found
 
 
-async def gtid_text(found: GtidSet, budget: Budget) -> str:
+async def format_gtid_set_in_budget(found: GtidSet, budget: StatementBudget) -> str:
     """Format a GTID set as MySQL does, but on one line."""
-    if any(map(is_key, found.uuids())):
+    if any(map(is_mariadb_key, found.uuids())):
         return str(found)  # Format a MariaDB GTID set in one step, because such sets are short.
     parts: list[str] = []
     last = b"", ""
     runs = found.runs()
     while some := list(islice(runs, _INTERVALS_PER_YIELD)):
-        budget.spend(len(some), "GTID sets")
-        if budget.is_turn:
+        budget.charge_steps(len(some), "GTID sets")
+        if budget.should_yield:
             await budget.turn()
         for uuid, tag, start, end in some:
             if uuid != last[0]:

@@ -6,19 +6,23 @@ executed. Parameters are not supported.
 
 from typing import Final
 
-from kingbus.mysql.errors import not_supported, too_many_statements, unknown_statement
-from kingbus.mysql.memory import Share, text_size
+from kingbus.mysql.errors import (
+    not_supported_error,
+    too_many_statements,
+    unknown_prepared_stmt_error,
+)
+from kingbus.mysql.memory import Share, text_memory_size
 from kingbus.sql.statements import parse
 from kingbus.sql.syntax_tree import Select
 from kingbus.sql.tables import check_tables
-from kingbus.sql.tokens import Kind, tokens_of
+from kingbus.sql.tokens import Kind, tokenize_sql
 
-STATEMENTS_MAX: Final = 256
+PREPARED_STATEMENTS_MAX: Final = 256
 """The maximum number of prepared statements per connection. Connection pools keep a few dozen open
 on each connection.
 """
 
-ALL_CHARS_MAX: Final = 4 << 20
+PREPARED_TOTAL_CHARS_MAX: Final = 4 << 20
 """The limit for the total size of a connection's prepared statements, which equals the limit for a
 single statement.
 """
@@ -42,16 +46,16 @@ class PreparedStatements:
         Raises error 1461 if there are too many statements, error 1235 if the statement has
         parameters, and the errors of `parse`.
         """
-        if any(token.text == "?" and token.kind is Kind.OPERATOR for token in tokens_of(sql)):
-            raise not_supported("a prepared statement with parameters")
+        if any(token.text == "?" and token.kind is Kind.OPERATOR for token in tokenize_sql(sql)):
+            raise not_supported_error("a prepared statement with parameters")
         statement = parse(sql)
         if isinstance(statement, Select):
             check_tables(statement)
         # Count the statement's size in memory rather than its length, because a character can take
         # four bytes.
-        characters = self._share.held + text_size(sql)
-        if len(self._texts) >= STATEMENTS_MAX or characters > ALL_CHARS_MAX:
-            raise too_many_statements(STATEMENTS_MAX)
+        characters = self._share.held + text_memory_size(sql)
+        if len(self._texts) >= PREPARED_STATEMENTS_MAX or characters > PREPARED_TOTAL_CHARS_MAX:
+            raise too_many_statements(PREPARED_STATEMENTS_MAX)
         self._last_id = self._last_id % 0xFFFFFFFF + 1
         self._share.hold(characters)
         self._texts[self._last_id] = sql
@@ -62,13 +66,13 @@ class PreparedStatements:
         try:
             return self._texts[statement_id]
         except KeyError:
-            raise unknown_statement(statement_id) from None
+            raise unknown_prepared_stmt_error(statement_id) from None
 
     def close(self, statement_id: int) -> None:
         """Remove a prepared statement if it exists. COM_STMT_CLOSE has no reply, so an unknown id
         is not an error.
         """
-        self._share.hold(self._share.held - text_size(self._texts.pop(statement_id, "")))
+        self._share.hold(self._share.held - text_memory_size(self._texts.pop(statement_id, "")))
 
     def clear(self) -> None:
         """Forget all statements."""

@@ -10,14 +10,23 @@ from functools import partial
 
 from kingbus.accounts.users import ADMIN, OPERATE
 from kingbus.inputs.units import parse_time
-from kingbus.mysql.errors import MySQLError, incorrect_datetime, not_supported, wrong_value
+from kingbus.mysql.errors import (
+    MySQLError,
+    incorrect_datetime,
+    not_supported_error,
+    wrong_variable_value_error,
+)
 from kingbus.mysql.resultset import ResultSet, Value
-from kingbus.sql.administration import Note, administer, changes_own_password
-from kingbus.sql.audit_text import change_of, names_channel, refusal_of
-from kingbus.sql.budget import Budget
+from kingbus.sql.administration import Note, changes_own_password, execute_admin_statement
+from kingbus.sql.audit_text import (
+    describe_change_for_audit,
+    describe_refusal_for_audit,
+    has_for_channel_clause,
+)
+from kingbus.sql.budget import StatementBudget
 from kingbus.sql.evaluation import Scope, evaluate, evaluate_all
-from kingbus.sql.failover_tools import switched_off
-from kingbus.sql.functions import TABLE, utc_now
+from kingbus.sql.failover_tools import variables_to_report_off
+from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME, utc_now
 from kingbus.sql.select_results import ROW_CHARS_MAX, select
 from kingbus.sql.session import (
     BinlogEventRow,
@@ -55,12 +64,12 @@ __all__ = [
     "answer",
 ]
 
-_LONG_STATEMENT = 4096
+_LONG_STATEMENT_CHARS = 4096
 """After parsing a statement with more characters than this, the connection yields to other
 tasks.
 """
 
-_UTC_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
+_UTC_TIME_ZONE_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
 
 
 async def answer(sql: str, *, session: Session, connections: Connections) -> ResultSet | None:
@@ -74,12 +83,12 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
             return warnings(statement, session)
         session.notes, session.error = (), None
         session.statement_time = session.clock()
-        session.system_variables.switched_off = switched_off(sql)
-        scope = Scope(session=session, connections=connections, budget=Budget())
-        if len(sql) > _LONG_STATEMENT:
+        session.system_variables.switched_off = variables_to_report_off(sql)
+        scope = Scope(session=session, connections=connections, budget=StatementBudget())
+        if len(sql) > _LONG_STATEMENT_CHARS:
             # Let other tasks run now, because parsing a long statement has already taken a while.
             await scope.budget.turn()
-        change = change_of(statement)
+        change = describe_change_for_audit(statement)
         return await (
             _execute_audited(change, statement, scope) if change else _execute(statement, scope)
         )
@@ -96,14 +105,17 @@ async def _execute_audited(change: str, statement: Statement, scope: Scope) -> R
     """
     administration = scope.session.properties.administration
     note = partial(
-        administration.note, change, by=scope.session, names_channel=names_channel(statement)
+        administration.note,
+        change,
+        by=scope.session,
+        names_channel=has_for_channel_clause(statement),
     )
     try:
         await administration.catch_up()
         scope.session.check_login()
         result = await _execute(statement, scope)
     except MySQLError as error:
-        await note(refusal=refusal_of(statement, error))
+        await note(refusal=describe_refusal_for_audit(statement, error))
         raise
     await note(refusal="")
     return result
@@ -116,7 +128,7 @@ async def _execute(statement: Statement, scope: Scope) -> ResultSet | None:
             return await select(statement, scope)
         case Set(assignments=assignments):
             for assignment in assignments:
-                await _assign(assignment, scope)
+                await _execute_assignment(assignment, scope)
             return None
         case Show():
             return await show(statement, scope)
@@ -136,32 +148,34 @@ async def _execute(statement: Statement, scope: Scope) -> ResultSet | None:
             return None
         case PurgeLogs() as purge:
             session.require(OPERATE, privilege="SUPER or BINLOG_ADMIN")
-            session.notes = await _purge(purge, scope)
+            session.notes = await _execute_purge_logs(purge, scope)
             return None
         case UnsupportedAdminStatement(name=name, privilege=privilege):
             session.require(ADMIN, privilege=privilege)
-            raise not_supported(name)
+            raise not_supported_error(name)
         case administered:
-            session.notes = await administer(
+            session.notes = await execute_admin_statement(
                 administered, by=session, administration=session.properties.administration
             )
             session.changed_password = changes_own_password(administered, session)
             return None
 
 
-async def _purge(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
+async def _execute_purge_logs(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
     session = scope.session
     if purge.before is None:
         # Remove any directory from the file name, because MySQL also accepts the path as its index
         # file lists it.
         return await session.properties.purge_binlogs(to=purge.to.rpartition("/")[2])
     value = await evaluate(purge.before, scope)
-    is_ours = isinstance(purge.before, Call) and TABLE[purge.before.name].call is utc_now
+    is_ours = (
+        isinstance(purge.before, Call) and SQL_FUNCTIONS_BY_NAME[purge.before.name].call is utc_now
+    )
     zone = session.system_variables.get("time_zone")
-    if not is_ours and str(zone).upper() not in _UTC_NAMES:
+    if not is_ours and str(zone).upper() not in _UTC_TIME_ZONE_NAMES:
         # Interpreting a local time as UTC could irreversibly purge several hours more than
         # intended.
-        raise not_supported("PURGE BEFORE a time with @@time_zone other than '+00:00'")
+        raise not_supported_error("PURGE BEFORE a time with @@time_zone other than '+00:00'")
     try:
         before = parse_time(str(value))
     except ValueError:
@@ -172,7 +186,7 @@ async def _purge(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
 # The code below executes SET statements.
 
 
-async def _assign(assignment: Assignment, scope: Scope) -> None:
+async def _execute_assignment(assignment: Assignment, scope: Scope) -> None:
     name, expression, session = assignment.name, assignment.value, scope.session
     variables = session.system_variables
     if assignment.scope == "user":
@@ -180,7 +194,7 @@ async def _assign(assignment: Assignment, scope: Scope) -> None:
         try:
             session.user_variables.set(name, value)
         except TooManyVariablesError as error:
-            raise wrong_value(name, "") from error
+            raise wrong_variable_value_error(name, "") from error
     elif assignment.scope == "names":
         value = await evaluate(expression, scope)
         for part in ("client", "connection", "results"):

@@ -37,15 +37,15 @@ class ReceiverRow:
     channel: str = ""
 
 
-_STATES = {
+_IO_THREAD_STATE_TEXTS = {
     "running": ("Waiting for source to send event", "Yes"),
     "connecting": ("Connecting to source", "Connecting"),
     "error": ("", "No"),
     "stopped": ("", "No"),
 }
 
-_RETRY_SECONDS = 1
-_RETRIES = 0
+_CONNECT_RETRY_SECONDS = 1
+_SOURCE_RETRY_COUNT = 0
 """The value of Source_Retry_Count. The relay retries without a limit, which MySQL shows as 0."""
 
 _BIGINT_COLUMNS = frozenset(
@@ -60,46 +60,52 @@ _BIGINT_COLUMNS = frozenset(
     }
 )
 """The numeric columns that have 64 bits. All other numeric columns have 32 bits."""
-_NULLABLE = frozenset({"Seconds_Behind_Source", "SQL_Remaining_Delay"})
+_NULLABLE_COLUMNS = frozenset({"Seconds_Behind_Source", "SQL_Remaining_Delay"})
 
-_OLD_NAMES = {"Get_Source_public_key": "Get_master_public_key"}
+_IRREGULAR_OLD_COLUMN_NAMES = {"Get_Source_public_key": "Get_master_public_key"}
 
 
 def replica_status(receivers: Iterable[ReceiverRow | None], *, old_words: bool) -> ResultSet:
     """Build the result with one row for each channel that has a source. `old_words` selects the
     column names of SHOW SLAVE STATUS.
     """
-    rows = [_row(each) for each in receivers if each is not None]
-    row = rows[0] if rows else _row(ReceiverRow(state="stopped", host="", port=0, user=""))
+    rows = [_build_status_row(each) for each in receivers if each is not None]
+    row = (
+        rows[0]
+        if rows
+        else _build_status_row(ReceiverRow(state="stopped", host="", port=0, user=""))
+    )
     columns = [
         Column(
-            name=old_name(name) if old_words else name,
-            type=_type(name, value),
+            name=legacy_column_name(name) if old_words else name,
+            type=_choose_column_type(name, value),
         )
         for name, value in row.items()
     ]
     return ResultSet(columns=columns, rows=[list(each.values()) for each in rows])
 
 
-def _type(name: str, value: Value) -> ColumnType:
+def _choose_column_type(name: str, value: Value) -> ColumnType:
     if name in _BIGINT_COLUMNS:
         return ColumnType.LONGLONG
-    is_number = isinstance(value, int) or name in _NULLABLE
+    is_number = isinstance(value, int) or name in _NULLABLE_COLUMNS
     return ColumnType.LONG if is_number else ColumnType.VAR_STRING
 
 
-def old_name(name: str) -> str:
-    return _OLD_NAMES.get(name) or name.replace("Source", "Master").replace("Replica_", "Slave_")
+def legacy_column_name(name: str) -> str:
+    return _IRREGULAR_OLD_COLUMN_NAMES.get(name) or name.replace("Source", "Master").replace(
+        "Replica_", "Slave_"
+    )
 
 
-def _row(shown: ReceiverRow) -> dict[str, Value]:
-    state, running = _STATES.get(shown.state, ("", "No"))
+def _build_status_row(shown: ReceiverRow) -> dict[str, Value]:
+    state, running = _IO_THREAD_STATE_TEXTS.get(shown.state, ("", "No"))
     return {
         "Replica_IO_State": state,
         "Source_Host": shown.host,
         "Source_User": shown.user,
         "Source_Port": shown.port,
-        "Connect_Retry": _RETRY_SECONDS,
+        "Connect_Retry": _CONNECT_RETRY_SECONDS,
         "Source_Log_File": shown.file,
         "Read_Source_Log_Pos": shown.position,
         "Relay_Log_File": "",
@@ -121,7 +127,7 @@ def _row(shown: ReceiverRow) -> dict[str, Value]:
         "Until_Condition": "None",
         "Until_Log_File": "",
         "Until_Log_Pos": 0,
-        **_tls(shown),
+        **_build_tls_columns(shown),
         "Seconds_Behind_Source": shown.seconds_behind,
         "Source_SSL_Verify_Server_Cert": "Yes" if shown.tls_mode == "verify-identity" else "No",
         "Last_IO_Errno": shown.error_code,
@@ -135,7 +141,7 @@ def _row(shown: ReceiverRow) -> dict[str, Value]:
         "SQL_Delay": 0,
         "SQL_Remaining_Delay": None,
         "Replica_SQL_Running_State": "",
-        "Source_Retry_Count": _RETRIES,
+        "Source_Retry_Count": _SOURCE_RETRY_COUNT,
         "Source_Bind": "",
         "Last_IO_Error_Timestamp": "",
         "Last_SQL_Error_Timestamp": "",
@@ -153,7 +159,7 @@ def _row(shown: ReceiverRow) -> dict[str, Value]:
     }
 
 
-def _tls(shown: ReceiverRow) -> dict[str, Value]:
+def _build_tls_columns(shown: ReceiverRow) -> dict[str, Value]:
     return {
         "Source_SSL_Allowed": "No" if shown.tls_mode == "disabled" else "Yes",
         "Source_SSL_CA_File": shown.tls_ca,

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, not_supported
+from kingbus.mysql.errors import MySQLError, not_supported_error
 from kingbus.sql.statements import Assignment, Kill, Set, Show, Statement, parse
 from kingbus.sql.syntax_tree import Literal, Select, Word
-from kingbus.sql.tokens import Kind, tokens_of
+from kingbus.sql.tokens import Kind, tokenize_sql
 
 
 class Route(Enum):
@@ -65,14 +65,18 @@ class RoutedStatement:
     """
 
 
-SEMI_SYNC_SWITCHES: Final = frozenset(
+SEMI_SYNC_ENABLED_VARIABLES: Final = frozenset(
     {"rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled"}
 )
-LOG_VARIABLES: Final = SEMI_SYNC_SWITCHES | {"binlog_checksum", "gtid_mode", "gtid_purged"}
+RELAY_BINLOG_VARIABLES: Final = SEMI_SYNC_ENABLED_VARIABLES | {
+    "binlog_checksum",
+    "gtid_mode",
+    "gtid_purged",
+}
 """The system variables that describe what a dump sends, and so must have the relay's values."""
 SYSTEM_SCHEMAS: Final = frozenset({"information_schema", "performance_schema"})
 
-_KNOWN_VARIABLES: Final = LOG_VARIABLES | {
+_LOCALLY_ANSWERED_VARIABLES: Final = RELAY_BINLOG_VARIABLES | {
     "binlog_format",
     "binlog_row_image",
     "binlog_row_metadata",
@@ -83,12 +87,14 @@ _KNOWN_VARIABLES: Final = LOG_VARIABLES | {
     "version",
     "version_comment",
 }
-_KNOWN_WORDS: Final = frozenset(
+_LOCALLY_ANSWERED_KEYWORDS: Final = frozenset(
     {"SELECT", "AS", "FROM", "DUAL", "LIMIT", "CONNECTION_ID", "UNIX_TIMESTAMP", "VERSION"}
 )
-_KNOWN_SETTING: Final = re.compile(r"\w+_timeout|autocommit|character_set_\w+|collation_connection")
+_DEFERRABLE_SETTING_PATTERN: Final = re.compile(
+    r"\w+_timeout|autocommit|character_set_\w+|collation_connection"
+)
 
-_DUMP_VARIABLE: Final = re.compile(
+_DUMP_VARIABLE_PATTERN: Final = re.compile(
     r"(master|source)_(binlog_checksum|heartbeat_period)|(slave|replica)_uuid"
     r"|rpl_semi_sync_(slave|replica)|mariadb_slave_capability"
     r"|slave_(connect_state|until_gtid|gtid_strict_mode|gtid_ignore_duplicates)",
@@ -108,9 +114,9 @@ would skip to the end of the log.
 """
 
 _PARSED_CHARS_MAX: Final = 16 << 10
-_SHORT_CHARS: Final = 64
+_SHORT_QUERY_CHARS: Final = 64
 _SPACE_OR_COMMENT: Final = r"(?:\s++|\#[^\n]*+|--\s[^\n]*+|/\*M?!\d*+|\*/|/\*.*?\*/)*+"
-_FIRST_WORDS: Final = re.compile(
+_FIRST_WORDS_PATTERN: Final = re.compile(
     rf"{_SPACE_OR_COMMENT}(?:SET\s++STATEMENT\b.{{1,1024}}?\bFOR\b{_SPACE_OR_COMMENT})?"
     rf"(\w*+){_SPACE_OR_COMMENT}(?:OR\s++REPLACE\b{_SPACE_OR_COMMENT})?(\w*+){_SPACE_OR_COMMENT}(\w*+)",
     re.DOTALL | re.IGNORECASE,
@@ -122,7 +128,7 @@ _RELAY_STATEMENTS: Final = re.compile(
 """The first words of statements that would change the source's binary log or accounts. The relay
 executes or refuses these statements itself.
 """
-_CHANGES_LOG: Final = re.compile(
+_BINLOG_CHANGE_PATTERN: Final = re.compile(
     r"(?<![a-z_])(?:(?:reset|purge)[\W\d]{1,64}+(?:master\b|binary\W{1,64}+logs)|delete_domain_id"
     r"|flush\b[\w\s,]{0,256}\bmaster\b)",
     re.IGNORECASE,
@@ -133,29 +139,34 @@ MariaDB's forms of FLUSH that do so.
 _NESTING_KEYWORDS: Final = re.compile(
     r"PREPARE|EXECUTE|CALL|FLUSH|BEGIN|DECLARE|IF|CASE|LOOP|REPEAT|WHILE|FOR|"
 )
-_SETS_GTIDS: Final = re.compile(r"global[\s.]++gtid_(?:purged|binlog_state)\s*+:?=", re.IGNORECASE)
+_SET_GTID_STATE_PATTERN: Final = re.compile(
+    r"global[\s.]++gtid_(?:purged|binlog_state)\s*+:?=", re.IGNORECASE
+)
 
-_TABLES: Final = {
+_ROUTES_BY_SYSTEM_TABLE: Final = {
     "global_status": Route.STATUS,
     "session_status": Route.STATUS,
     "global_variables": Route.VARIABLES,
     "session_variables": Route.VARIABLES,
     "log_status": Route.LOG_TABLE,
 }
-_NAME: Final = r"[\s`]*+(?:(\w++)[\s`]*+\.[\s`]*+)?"
-_TABLE: Final = re.compile(
-    rf"(?:\b(?:from|join|table)\b|,){_NAME}({'|'.join(_TABLES)})\b", re.IGNORECASE
+_SCHEMA_PREFIX_REGEX: Final = r"[\s`]*+(?:(\w++)[\s`]*+\.[\s`]*+)?"
+_ROUTED_TABLE_PATTERN: Final = re.compile(
+    rf"(?:\b(?:from|join|table)\b|,){_SCHEMA_PREFIX_REGEX}({'|'.join(_ROUTES_BY_SYSTEM_TABLE)})\b",
+    re.IGNORECASE,
 )
-_ANY_TABLE: Final = re.compile(rf"\b(?:from|join)\b{_NAME}\w", re.IGNORECASE)
-_MENTIONS_POSITION: Final = re.compile(
+_TABLE_REFERENCE_PATTERN: Final = re.compile(
+    rf"\b(?:from|join)\b{_SCHEMA_PREFIX_REGEX}\w", re.IGNORECASE
+)
+_BINLOG_POSITION_PATTERN: Final = re.compile(
     r"show\s++(?:master|binlog|binary\s++log)\s++status|binlog_snapshot|binlog_gtid_pos"
     r"|performance_schema\W{1,3}log_status",
     re.IGNORECASE,
 )
-_INTO: Final = re.compile(r"\binto\s*+@", re.IGNORECASE)
+_INTO_VARIABLE_PATTERN: Final = re.compile(r"\binto\s*+@", re.IGNORECASE)
 _GTID_POS_OF_VARIABLE: Final = re.compile(r"binlog_gtid_pos\s*+\(\s*+@", re.IGNORECASE)
 _VARIABLE_OR_GTID_POS: Final = re.compile(r"@|binlog_gtid_pos", re.IGNORECASE)
-_SHOWS: Final = {
+_ROUTES_BY_SHOW_KIND: Final = {
     "binary log status": Route.POSITION,
     "status": Route.STATUS,
     "variables": Route.VARIABLES,
@@ -174,7 +185,7 @@ _ORDINARY_STATEMENT: Final = re.compile(
     r"|show (?:create|full|table|tables|columns|fields|index|keys))\s",
     re.IGNORECASE,
 )
-_WAY_TO_EVENTS: Final = re.compile(
+_MAY_REVEAL_EVENTS_PATTERN: Final = re.compile(
     r"(?<![a-z_])(?:(?:binlog|relaylog)(?=\s*+(?:events|[/*#-]|[^ -~]))"
     r"|(?:execute|call)(?![a-z_]))",
     re.IGNORECASE,
@@ -190,7 +201,7 @@ def may_show_events(sql: str) -> bool:
     """
     if _ORDINARY_STATEMENT.match(sql):
         return False
-    return len(sql) > 16 * _PARSED_CHARS_MAX or _WAY_TO_EVENTS.search(sql) is not None
+    return len(sql) > 16 * _PARSED_CHARS_MAX or _MAY_REVEAL_EVENTS_PATTERN.search(sql) is not None
 
 
 def first_words(sql: str) -> tuple[str, str, str]:
@@ -199,7 +210,7 @@ def first_words(sql: str) -> tuple[str, str, str]:
 
     Comments and MariaDB's SET STATEMENT … FOR and OR REPLACE are skipped.
     """
-    found = _FIRST_WORDS.match(sql, 0, _PARSED_CHARS_MAX)
+    found = _FIRST_WORDS_PATTERN.match(sql, 0, _PARSED_CHARS_MAX)
     assert found is not None, "every part may be empty"
     return found[1].upper(), found[2].upper(), found[3].upper()
 
@@ -213,9 +224,11 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
     first, second, third = first_words(sql)
     if _RELAY_STATEMENTS.fullmatch(f"{first} {second}") or sql == _MAXWELL_SERVER_ID_QUERY:
         return RoutedStatement(Route.RELAY)
-    if _may_change_log(sql, first):
-        raise not_supported("a statement that could change the source's log, through a relay")
-    if first in {"PREPARE", "EXECUTE"} and _MENTIONS_POSITION.search(sql, 0, _PARSED_CHARS_MAX):
+    if _may_change_source_binlog(sql, first):
+        raise not_supported_error("a statement that could change the source's log, through a relay")
+    if first in {"PREPARE", "EXECUTE"} and _BINLOG_POSITION_PATTERN.search(
+        sql, 0, _PARSED_CHARS_MAX
+    ):
         return RoutedStatement(Route.SOURCE_NAMES)
     if first not in {"SET", "SELECT", "TABLE", "SHOW", "KILL"}:
         return RoutedStatement(Route.SOURCE)
@@ -228,12 +241,12 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
     if first in {"SELECT", "TABLE"}:
         route = _route_by_tables(sql, database)
         if (
-            route and _INTO.search(sql) and _MENTIONS_POSITION.search(sql)
+            route and _INTO_VARIABLE_PATTERN.search(sql) and _BINLOG_POSITION_PATTERN.search(sql)
         ) or _GTID_POS_OF_VARIABLE.search(sql):
             return RoutedStatement(Route.SOURCE_NAMES)
         if route:
             return RoutedStatement(route)
-        if len(sql) > _SHORT_CHARS and not _VARIABLE_OR_GTID_POS.search(sql):
+        if len(sql) > _SHORT_QUERY_CHARS and not _VARIABLE_OR_GTID_POS.search(sql):
             return RoutedStatement(Route.SOURCE)
     match statement := _try_parse(sql):
         case Select():
@@ -247,24 +260,27 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
         # The relay cannot parse this SHOW statement, so its route is chosen by its first words.
         case None if first == "SHOW":
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
-            route = _SHOWS.get(what.lower()) or _SHOWS.get(f"{second} {third}".lower())
+            route = _ROUTES_BY_SHOW_KIND.get(what.lower()) or _ROUTES_BY_SHOW_KIND.get(
+                f"{second} {third}".lower()
+            )
             return RoutedStatement(route or Route.SOURCE)
         case _:
             return RoutedStatement(Route.SOURCE)
 
 
-def _may_change_log(sql: str, first: str) -> bool:
+def _may_change_source_binlog(sql: str, first: str) -> bool:
     beginning = sql[:_PARSED_CHARS_MAX]
     if not first and len(sql) > len(beginning) and not beginning.lstrip().startswith("("):
         # Assume the worst, because the statement's first keyword lies beyond the examined part.
         return True
-    if first == "SET" and _SETS_GTIDS.search(beginning):
+    if first == "SET" and _SET_GTID_STATE_PATTERN.search(beginning):
         return True
     # If the first word is inside a conditional comment, the source may skip it and execute
     # something else.
     is_unsure = "!" in beginning.upper().partition(first or " ")[0]
     return bool(
-        (is_unsure or _NESTING_KEYWORDS.fullmatch(first)) and _CHANGES_LOG.search(beginning)
+        (is_unsure or _NESTING_KEYWORDS.fullmatch(first))
+        and _BINLOG_CHANGE_PATTERN.search(beginning)
     )
 
 
@@ -285,9 +301,9 @@ def _route_by_tables(sql: str, database: str) -> Route | None:
     def is_system(schema: str) -> bool:
         return (schema or database).lower() in SYSTEM_SCHEMAS
 
-    found = [table for schema, table in _TABLE.findall(sql) if is_system(schema)]
-    if found and all(map(is_system, _ANY_TABLE.findall(sql))):
-        return _TABLES[found[0].lower()]
+    found = [table for schema, table in _ROUTED_TABLE_PATTERN.findall(sql) if is_system(schema)]
+    if found and all(map(is_system, _TABLE_REFERENCE_PATTERN.findall(sql))):
+        return _ROUTES_BY_SYSTEM_TABLE[found[0].lower()]
     return None
 
 
@@ -295,27 +311,27 @@ def _route_show(show: Show) -> RoutedStatement:
     if show.what == "replica status" and show.old_words:
         return RoutedStatement(Route.SLAVE_STATUS, show)
     name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
-    if name in SEMI_SYNC_SWITCHES:
+    if name in SEMI_SYNC_ENABLED_VARIABLES:
         # The relay answers, because the source may lack the semi-sync plugin or this spelling of
         # the variable.
         return RoutedStatement(Route.RELAY, show)
-    is_known = name in _KNOWN_VARIABLES or name.startswith("rpl_semi_sync_")
-    return RoutedStatement(_SHOWS.get(show.what, Route.SOURCE), show, is_known)
+    is_known = name in _LOCALLY_ANSWERED_VARIABLES or name.startswith("rpl_semi_sync_")
+    return RoutedStatement(_ROUTES_BY_SHOW_KIND.get(show.what, Route.SOURCE), show, is_known)
 
 
 def _route_select(select: Select, sql: str) -> RoutedStatement:
-    tokens = tokens_of(sql)
+    tokens = tokenize_sql(sql)
     if not select.tables and any(token.is_word("BINLOG_GTID_POS") for token in tokens):
         return RoutedStatement(Route.GTID_POSITION, select)
     may_be_label = False
     for token in tokens:
         match token.kind:
             case Kind.SYSTEM_VARIABLE:
-                is_known = token.text in _KNOWN_VARIABLES
+                is_known = token.text in _LOCALLY_ANSWERED_VARIABLES
             case Kind.USER_VARIABLE:
-                is_known = _DUMP_VARIABLE.fullmatch(token.text) is not None
+                is_known = _DUMP_VARIABLE_PATTERN.fullmatch(token.text) is not None
             case Kind.WORD | Kind.QUOTED | Kind.STRING:
-                is_known = may_be_label or token.is_word(*_KNOWN_WORDS)
+                is_known = may_be_label or token.is_word(*_LOCALLY_ANSWERED_KEYWORDS)
             # Leave arithmetic to the source, because the result depends on the source's settings.
             case _:
                 is_known = token.text not in {"+", "-", "*", "/", "%"}
@@ -330,7 +346,7 @@ def _route_set(statement: Set, *, is_server: bool) -> RoutedStatement:
     others = [
         assignment
         for assignment in assignments
-        if assignment.scope != "user" or not _DUMP_VARIABLE.fullmatch(assignment.name)
+        if assignment.scope != "user" or not _DUMP_VARIABLE_PATTERN.fullmatch(assignment.name)
     ]
     if len(others) < len(assignments):
         route = Route.RELAY if is_server and not others else Route.BOTH
@@ -347,5 +363,5 @@ def _can_be_deferred(assignment: Assignment) -> bool:
     if not isinstance(assignment.value, Literal | Word):
         return False
     if assignment.scope == "session":
-        return _KNOWN_SETTING.fullmatch(assignment.name) is not None
+        return _DEFERRABLE_SETTING_PATTERN.fullmatch(assignment.name) is not None
     return assignment.scope != "global"

@@ -11,50 +11,52 @@ from decimal import Decimal
 from typing import Final
 
 from kingbus.mysql.constants import ColumnFlag, ColumnType
-from kingbus.mysql.errors import MySQLError, holds_no_tables
+from kingbus.mysql.errors import MySQLError, relay_has_no_tables_error
 from kingbus.mysql.resultset import Column, ResultSet, Value
-from kingbus.sql.conditions import truth
+from kingbus.sql.conditions import is_sql_true
 from kingbus.sql.evaluation import (
     Row,
     Scope,
     check,
-    column_of,
+    describe_result_column,
     evaluate,
     evaluate_all,
     has_aggregate,
 )
 from kingbus.sql.session import DATABASES
 from kingbus.sql.syntax_tree import Expression, Literal, Operation, Select, Star, Table, Word
-from kingbus.sql.tables import generated_table
+from kingbus.sql.tables import generate_system_table
 
 ROW_CHARS_MAX: Final = 8 << 20
 """The maximum number of characters in one result row, which is enough for several GTID sets of
 100,000 intervals.
 """
 
-_MANY_COLUMNS: Final = 256
+_COLUMNS_PER_YIELD: Final = 256
 """A query with more columns than this yields to other tasks, because describing the columns takes
 some milliseconds.
 """
 
-_ROW_STEPS: Final = 30
+_BUDGET_STEPS_PER_ROW: Final = 30
 """The cost of each joined row, counted against the statement's work limit. The cost also accounts
 for the row's memory.
 """
 
-_QUERY_STEPS: Final = 50
+_BUDGET_STEPS_PER_QUERY: Final = 50
 """The fixed budget steps charged for each query, including each part of a UNION and each run of a
 subquery.
 """
 
-_TABLE_STEPS: Final = 500
+_BUDGET_STEPS_PER_TABLE: Final = 500
 """The fixed cost of generating a system table, counted against the statement's work limit in
 addition to the cost of its rows.
 """
 
-_NUMBERS: Final = frozenset({ColumnType.LONG, ColumnType.LONGLONG, ColumnType.NEWDECIMAL})
+_NUMERIC_COLUMN_TYPES: Final = frozenset(
+    {ColumnType.LONG, ColumnType.LONGLONG, ColumnType.NEWDECIMAL}
+)
 
-Items = Sequence[tuple[Expression, str]]
+SelectListItems = Sequence[tuple[Expression, str]]
 _RowsWithScopes = list[tuple[list[Value], Scope]]
 """A list of result rows, each with the scope (source row or group) in which its values were
 evaluated.
@@ -75,9 +77,9 @@ class _FromRows:
 async def select(query: Select, scope: Scope) -> ResultSet:
     """Execute a SELECT and return its result set. Raises MySQLError."""
     scope = replace(scope, query=_subquery_rows)
-    await _charge(scope, _QUERY_STEPS, "queries")
+    await _charge_budget_and_yield(scope, _BUDGET_STEPS_PER_QUERY, "queries")
     if not query.tables and not query.union and not query.order and query.where is None:
-        return await _without_tables(query, scope)
+        return await _select_without_tables(query, scope)
     if not query.union:
         columns, rows = await _run_query_block(query, scope)
         return ResultSet(columns=_widen_column_types(columns, rows), rows=rows)
@@ -88,9 +90,9 @@ async def select(query: Select, scope: Scope) -> ResultSet:
     return ResultSet(columns=_widen_column_types(columns, rows), rows=_apply_limit(query, made))
 
 
-async def _charge(scope: Scope, steps: int, of: str) -> None:
-    scope.budget.spend(steps, of)
-    if scope.budget.is_turn:
+async def _charge_budget_and_yield(scope: Scope, steps: int, of: str) -> None:
+    scope.budget.charge_steps(steps, of)
+    if scope.budget.should_yield:
         await scope.budget.turn()
 
 
@@ -112,7 +114,7 @@ def _widen_column_types(columns: Sequence[Column], rows: Sequence[Row]) -> Seque
     """
     found = list(columns)
     for at, column in enumerate(columns):
-        if column.type not in _NUMBERS:
+        if column.type not in _NUMERIC_COLUMN_TYPES:
             continue
         kinds = {type(row[at]) for row in rows}
         if str in kinds:
@@ -122,7 +124,7 @@ def _widen_column_types(columns: Sequence[Column], rows: Sequence[Row]) -> Seque
     return found
 
 
-async def _without_tables(query: Select, scope: Scope) -> ResultSet:
+async def _select_without_tables(query: Select, scope: Scope) -> ResultSet:
     """Answer a SELECT without tables, which has at most one row. Most clients send only such
     queries.
     """
@@ -130,15 +132,15 @@ async def _without_tables(query: Select, scope: Scope) -> ResultSet:
     if any(isinstance(each, Star) for each in expressions):
         raise MySQLError(1096, "HY000", "No tables used")
     values = await evaluate_all(expressions, scope, ROW_CHARS_MAX, of="select")
-    if len(expressions) > _MANY_COLUMNS:
+    if len(expressions) > _COLUMNS_PER_YIELD:
         await scope.budget.turn()
     columns = [
-        column_of(expression, label, value, scope)
+        describe_result_column(expression, label, value, scope)
         for (expression, label), value in zip(query.items, values, strict=True)
     ]
     is_there = query.limit != 0 and not query.offset
     if is_there and query.having is not None:
-        is_there = truth(await evaluate(query.having, scope))
+        is_there = is_sql_true(await evaluate(query.having, scope))
     return ResultSet(
         columns=_widen_column_types(columns, [values]), rows=[values] if is_there else []
     )
@@ -165,8 +167,8 @@ async def _apply_unions(
         columns = list(map(_union_column, columns, found.columns))
         rows += found.rows
         if not keeps_equal:
-            await _charge(scope, len(rows) // 4, "UNION")
-            rows = _distinct(rows)
+            await _charge_budget_and_yield(scope, len(rows) // 4, "UNION")
+            rows = _remove_duplicate_rows(rows)
     return columns, rows
 
 
@@ -174,7 +176,7 @@ def _union_column(one: Column, other: Column) -> Column:
     """Return the result column for two columns of a UNION. Its type is a string unless the two
     types are compatible.
     """
-    if other.type in {one.type, ColumnType.NULL} or {one.type, other.type} <= _NUMBERS:
+    if other.type in {one.type, ColumnType.NULL} or {one.type, other.type} <= _NUMERIC_COLUMN_TYPES:
         return one
     kind = other.type if one.type is ColumnType.NULL else ColumnType.VAR_STRING
     return replace(one, type=kind, flags=ColumnFlag(0))
@@ -183,7 +185,7 @@ def _union_column(one: Column, other: Column) -> Column:
 # The code below evaluates the FROM clause.
 
 
-async def _source(tables: Sequence[Table], scope: Scope) -> _FromRows:
+async def _evaluate_from_clause(tables: Sequence[Table], scope: Scope) -> _FromRows:
     columns: list[Column] = []
     names: dict[str, int] = {}
     rows: Sequence[Row] = [()]
@@ -194,9 +196,13 @@ async def _source(tables: Sequence[Table], scope: Scope) -> _FromRows:
             inner = await select(table.query, scope)
             found, more, keeps_names = inner.columns, inner.rows, True
         else:
-            made = generated_table(table.database, table.name, scope.session, scope.connections)
+            made = generate_system_table(
+                table.database, table.name, scope.session, scope.connections
+            )
             found, more, keeps_names = made.columns, made.rows, made.keeps_names
-        await _charge(scope, _TABLE_STEPS + len(more) + len(names) // 8, "tables")
+        await _charge_budget_and_yield(
+            scope, _BUDGET_STEPS_PER_TABLE + len(more) + len(names) // 8, "tables"
+        )
         alias = (table.alias or table.name).lower()
         before = dict(names)
         for place, column in enumerate(found, len(columns)):
@@ -226,7 +232,7 @@ async def _join_rows(
     condition = table.on
     if table.using:
         pairs = [
-            Operation("=", (_left_column(before, name, scope), Word(name, alias)))
+            Operation("=", (_resolve_using_column(before, name, scope), Word(name, alias)))
             for name in table.using
         ]
         condition = Operation("and", tuple(pairs))
@@ -236,10 +242,10 @@ async def _join_rows(
         matched = False
         for second in right:
             row = (*first, *second)
-            scope.budget.spend(_ROW_STEPS + len(row), "joined rows")
-            if scope.budget.is_turn:
+            scope.budget.charge_steps(_BUDGET_STEPS_PER_ROW + len(row), "joined rows")
+            if scope.budget.should_yield:
                 await scope.budget.turn()
-            if condition is None or truth(await evaluate(condition, replace(scope, row=row))):
+            if condition is None or is_sql_true(await evaluate(condition, replace(scope, row=row))):
                 rows.append(row)
                 matched = True
         if not matched and table.join == "left":
@@ -247,7 +253,7 @@ async def _join_rows(
     return rows
 
 
-def _left_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
+def _resolve_using_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
     """Resolve a column name in USING to the column of a table on the left side of the join."""
     place = names.get(name.lower())
     full = [each for each, at in names.items() if at == place and "." in each]
@@ -259,22 +265,24 @@ def _left_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
 
 async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
     _refuse_column_lookup(query)
-    source = await _source(query.tables, scope)
-    items = _without_stars(query.items, source)
+    source = await _evaluate_from_clause(query.tables, scope)
+    items = _expand_stars(query.items, source)
     where = replace(source.scope, clause="where clause")
     check(query.where, where)
     rows = source.rows
     if query.where is not None:
-        rows = [row for row in rows if truth(await evaluate(query.where, replace(where, row=row)))]
-    scopes = await _scopes(query, items, rows, source.scope)
+        rows = [
+            row for row in rows if is_sql_true(await evaluate(query.where, replace(where, row=row)))
+        ]
+    scopes = await _build_result_row_scopes(query, items, rows, source.scope)
     # Other tasks can run while the select list is evaluated for each row.
-    made = [(await _item_values(items, each), each) for each in scopes]
+    made = [(await _evaluate_select_list(items, each), each) for each in scopes]
     examples = made[0][0] if made else [None] * len(items)
     columns = [
-        column_of(expression, label, value, source.scope)
+        describe_result_column(expression, label, value, source.scope)
         for (expression, label), value in zip(items, examples, strict=True)
     ]
-    kept = await _having(query.having, columns, made)
+    kept = await _apply_having(query.having, columns, made)
     if query.distinct:
         seen = {tuple(values): None for values, _ in kept}
         kept = [(list(values), source.scope) for values in seen]
@@ -305,16 +313,16 @@ def _refuse_column_lookup(query: Select) -> None:
                 asked[name.lower()] = value
     schema, table = asked.get("table_schema", ""), asked.get("table_name", "")
     if schema and table and schema.lower() not in DATABASES:
-        raise holds_no_tables(f"columns of {schema}.{table}")
+        raise relay_has_no_tables_error(f"columns of {schema}.{table}")
 
 
-async def _item_values(items: Items, scope: Scope) -> list[Value]:
+async def _evaluate_select_list(items: SelectListItems, scope: Scope) -> list[Value]:
     values = await evaluate_all([item for item, _ in items], scope, ROW_CHARS_MAX, of="select")
     scope.budget.make(sum(len(each) for each in values if isinstance(each, str)), "select")
     return values
 
 
-def _without_stars(items: Items, source: _FromRows) -> Items:
+def _expand_stars(items: SelectListItems, source: _FromRows) -> SelectListItems:
     """Expand each * in the select list into the columns that it stands for."""
     found: list[tuple[Expression, str]] = []
     for expression, label in items:
@@ -333,8 +341,8 @@ def _without_stars(items: Items, source: _FromRows) -> Items:
     return found
 
 
-async def _scopes(
-    query: Select, items: Items, rows: Sequence[Row], scope: Scope
+async def _build_result_row_scopes(
+    query: Select, items: SelectListItems, rows: Sequence[Row], scope: Scope
 ) -> Iterable[Scope]:
     """Return one evaluation scope for each result row: one per source row, or one per group if the
     query aggregates.
@@ -358,7 +366,7 @@ async def _scopes(
 
 
 def _resolve_group_key(
-    expression: Expression, items: Items, labels: dict[str, Expression], scope: Scope
+    expression: Expression, items: SelectListItems, labels: dict[str, Expression], scope: Scope
 ) -> Expression:
     """Resolve a GROUP BY expression. A number refers to an item of the select list; a name refers
     to a column, or else to an item's alias.
@@ -371,12 +379,12 @@ def _resolve_group_key(
     return expression
 
 
-def _with_items(columns: Sequence[Column], values: Sequence[Value], scope: Scope) -> Scope:
+def _add_select_aliases(columns: Sequence[Column], values: Sequence[Value], scope: Scope) -> Scope:
     """Extend a scope with the items of the select list, so that HAVING and ORDER BY can refer to
     their aliases.
     """
     width = len(scope.columns)
-    scope.budget.spend((len(scope.names) + len(scope.rows or ())) // 8, "columns")
+    scope.budget.charge_steps((len(scope.names) + len(scope.rows or ())) // 8, "columns")
     names = dict(scope.names)
     for place, column in enumerate(columns, width):
         names[column.name.lower()] = place
@@ -392,7 +400,7 @@ def _apply_limit(query: Select, made: _RowsWithScopes) -> Sequence[Row]:
     return [values for values, _ in made][query.offset : end]
 
 
-async def _having(
+async def _apply_having(
     condition: Expression | None,
     columns: Sequence[Column],
     made: Iterable[tuple[list[Value], Scope]],
@@ -401,8 +409,8 @@ async def _having(
         return list(made)
     kept: _RowsWithScopes = []
     for values, scope in made:
-        at = replace(_with_items(columns, values, scope), clause="having clause")
-        if truth(await evaluate(condition, at)):
+        at = replace(_add_select_aliases(columns, values, scope), clause="having clause")
+        if is_sql_true(await evaluate(condition, at)):
             kept.append((values, scope))
     return kept
 
@@ -418,7 +426,7 @@ async def _apply_order_by(
                     raise MySQLError(1054, "42S22", "Unknown column in 'order clause'")
                 value = values[expression.value - 1]
             else:
-                at = replace(_with_items(columns, values, scope), clause="order clause")
+                at = replace(_add_select_aliases(columns, values, scope), clause="order clause")
                 value = await evaluate(expression, at)
             keys.append(_sort_key(_fold_case(value, scope, "order by")))
         places = sorted(range(len(made)), key=keys.__getitem__, reverse=descending)
@@ -433,5 +441,5 @@ def _sort_key(value: Value) -> tuple[int, int | Decimal, str]:
     return (1, 0, value) if isinstance(value, str) else (1, value, "")
 
 
-def _distinct(rows: Iterable[Row]) -> list[Row]:
+def _remove_duplicate_rows(rows: Iterable[Row]) -> list[Row]:
     return list({tuple(row): row for row in rows}.values())

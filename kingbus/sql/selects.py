@@ -7,12 +7,12 @@ and this parser does not raises error 1235.
 from dataclasses import replace
 from typing import Final
 
-from kingbus.mysql.errors import not_supported
-from kingbus.sql.expressions import CLAUSES, ExpressionReader
+from kingbus.mysql.errors import not_supported_error
+from kingbus.sql.expressions import CLAUSE_KEYWORDS, ExpressionReader
 from kingbus.sql.syntax_tree import Expression, Literal, Select, Star, Table, Word
 from kingbus.sql.tokens import Kind
 
-_MODIFIERS: Final = (
+_SELECT_MODIFIER_KEYWORDS: Final = (
     "ALL",
     "DISTINCTROW",
     "HIGH_PRIORITY",
@@ -32,7 +32,7 @@ class SelectReader(ExpressionReader):
     def query(self) -> Select:
         """Parse a subquery. The next token must be SELECT."""
         self.expect_word("SELECT")
-        self.deepen()
+        self.enter_nesting_level()
         found = self.select()
         self.depth -= 1
         return found
@@ -51,8 +51,8 @@ class SelectReader(ExpressionReader):
             if closing:
                 self.expect_operator(")")
         if self.next.is_word("EXCEPT", "INTERSECT", "INTO", "WINDOW", "PROCEDURE"):
-            raise not_supported(f"SELECT ... {self.next.text.upper()}")
-        order = self._order()
+            raise not_supported_error(f"SELECT ... {self.next.text.upper()}")
+        order = self._parse_order_by()
         offset, limit = self.limit()
         if self.word("FOR"):
             self.expect_word("UPDATE", "SHARE")
@@ -61,19 +61,19 @@ class SelectReader(ExpressionReader):
             for word in ("IN", "SHARE", "MODE"):
                 self.expect_word(word)
         if self.next.is_word("INTO"):
-            raise not_supported("SELECT ... INTO")
+            raise not_supported_error("SELECT ... INTO")
         return replace(found, order=order, offset=offset, limit=limit, union=tuple(union))
 
     def _core(self) -> Select:
         """Parse one query block, from the select list up to and including HAVING."""
         distinct = False
-        while self.next.is_word("DISTINCT", *_MODIFIERS):
+        while self.next.is_word("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
             distinct = self.take().text.upper().startswith("DISTINCT") or distinct
         items = [self.item()]
         while self.operator(","):
             items.append(self.item())
         if self.next.is_word("INTO"):
-            raise not_supported("SELECT ... INTO")
+            raise not_supported_error("SELECT ... INTO")
         tables: tuple[Table, ...] = ()
         if self.word("FROM") and not self.word("DUAL"):
             tables = self._tables()
@@ -81,9 +81,9 @@ class SelectReader(ExpressionReader):
         group: tuple[Expression, ...] = ()
         if self.word("GROUP"):
             self.expect_word("BY")
-            group = tuple(expression for expression, _ in self._sorted_by())
+            group = tuple(expression for expression, _ in self._parse_sort_list())
             if self.next.is_word("WITH"):
-                raise not_supported("GROUP BY ... WITH ROLLUP")
+                raise not_supported_error("GROUP BY ... WITH ROLLUP")
         return Select(
             items=tuple(items),
             distinct=distinct,
@@ -114,7 +114,7 @@ class SelectReader(ExpressionReader):
         if (
             named
             or ahead.kind in {Kind.STRING, Kind.QUOTED}
-            or (ahead.kind is Kind.WORD and ahead.text.upper() not in CLAUSES)
+            or (ahead.kind is Kind.WORD and ahead.text.upper() not in CLAUSE_KEYWORDS)
         ):
             label = self.text()
         return expression, label
@@ -132,13 +132,13 @@ class SelectReader(ExpressionReader):
             return self.integer(), first
         return 0, first
 
-    def _order(self) -> tuple[tuple[Expression, bool], ...]:
+    def _parse_order_by(self) -> tuple[tuple[Expression, bool], ...]:
         if not self.word("ORDER"):
             return ()
         self.expect_word("BY")
-        return self._sorted_by()
+        return self._parse_sort_list()
 
-    def _sorted_by(self) -> tuple[tuple[Expression, bool], ...]:
+    def _parse_sort_list(self) -> tuple[tuple[Expression, bool], ...]:
         found = []
         while True:
             expression = self.expression()
@@ -156,7 +156,7 @@ class SelectReader(ExpressionReader):
             if left:
                 self.word("OUTER")
             elif self.next.is_word("RIGHT", "NATURAL"):
-                raise not_supported(f"{self.next.text.upper()} JOIN")
+                raise not_supported_error(f"{self.next.text.upper()} JOIN")
             else:
                 self.word("INNER", "CROSS")
             if not self.word("JOIN", "STRAIGHT_JOIN"):
@@ -181,25 +181,26 @@ class SelectReader(ExpressionReader):
     def _table(self) -> Table:
         if self.operator("("):
             if not self.next.is_word("SELECT"):
-                raise not_supported("tables in parentheses")
+                raise not_supported_error("tables in parentheses")
             found = Table(query=self.query())
             self.expect_operator(")")
         else:
-            name, database = self._table_name(), ""
+            name, database = self._parse_table_name(), ""
             if self.operator("."):
-                name, database = self._table_name(), name
+                name, database = self._parse_table_name(), name
             found = Table(name=name, database=database)
         if self.next.is_word("USE", "IGNORE", "FORCE", "PARTITION"):
-            raise not_supported(f"{self.next.text.upper()} of a table")
+            raise not_supported_error(f"{self.next.text.upper()} of a table")
         if self.word("AS") or (
-            self.next.kind in {Kind.WORD, Kind.QUOTED} and self.next.text.upper() not in CLAUSES
+            self.next.kind in {Kind.WORD, Kind.QUOTED}
+            and self.next.text.upper() not in CLAUSE_KEYWORDS
         ):
             return replace(found, alias=self.text())
         return found
 
-    def _table_name(self) -> str:
+    def _parse_table_name(self) -> str:
         if self.next.kind is Kind.QUOTED:
             return self.take().text
-        if self.next.kind is not Kind.WORD or self.next.text.upper() in CLAUSES:
+        if self.next.kind is not Kind.WORD or self.next.text.upper() in CLAUSE_KEYWORDS:
             raise self.error()
         return self.take().text

@@ -11,8 +11,8 @@ from kingbus.mysql.resultset import Column, ResultSet, Value
 
 INFORMATION_SCHEMA: Final = "information_schema"
 
-_NAME_BYTES: Final = 256
-_YES_NO_BYTES: Final = 12
+_NAME_COLUMN_BYTES: Final = 256
+_YES_NO_COLUMN_BYTES: Final = 12
 
 _COLLATIONS: Final[tuple[tuple[str, str, int, str, str, int, str], ...]] = (
     ("ascii_bin", "ascii", 65, "", "Yes", 1, "PAD SPACE"),
@@ -47,35 +47,39 @@ _CHARACTER_SETS: Final[tuple[tuple[str, str, str, int], ...]] = (
     ("utf8mb4", "UTF-8 Unicode", "utf8mb4_0900_ai_ci", 4),
 )
 
-_PLUGINS: Final = ("caching_sha2_password", "mysql_native_password")
+_AUTH_PLUGIN_NAMES: Final = ("caching_sha2_password", "mysql_native_password")
 _SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
 
 
-def _text(name: str, length: int = _NAME_BYTES, *, nullable: bool = False) -> Column:
+def _make_text_column(
+    name: str, length: int = _NAME_COLUMN_BYTES, *, nullable: bool = False
+) -> Column:
     flags = ColumnFlag(0) if nullable else ColumnFlag.NOT_NULL
     return Column(name=name, length=length, flags=flags)
 
 
-def _choice(name: str, length: int) -> Column:
+def _make_enum_column(name: str, length: int) -> Column:
     """Describe an ENUM column, which clients see as a fixed-length string."""
     flags = ColumnFlag.NOT_NULL | ColumnFlag.BINARY
     return Column(name=name, type=ColumnType.STRING, length=length, flags=flags)
 
 
-def _number(name: str, kind: ColumnType, flags: ColumnFlag = ColumnFlag.NOT_NULL) -> Column:
+def _make_number_column(
+    name: str, kind: ColumnType, flags: ColumnFlag = ColumnFlag.NOT_NULL
+) -> Column:
     return Column(name=name, type=kind, flags=flags)
 
 
 def collations() -> ResultSet:
     """Return the unfiltered result of SHOW COLLATION."""
     columns = [
-        _text("Collation"),
-        _text("Charset"),
-        _number("Id", ColumnType.LONGLONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
-        _text("Default", _YES_NO_BYTES),
-        _text("Compiled", _YES_NO_BYTES),
-        _number("Sortlen", ColumnType.LONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
-        _choice("Pad_attribute", 36),
+        _make_text_column("Collation"),
+        _make_text_column("Charset"),
+        _make_number_column("Id", ColumnType.LONGLONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
+        _make_text_column("Default", _YES_NO_COLUMN_BYTES),
+        _make_text_column("Compiled", _YES_NO_COLUMN_BYTES),
+        _make_number_column("Sortlen", ColumnType.LONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
+        _make_enum_column("Pad_attribute", 36),
     ]
     return ResultSet(columns=columns, rows=_COLLATIONS)
 
@@ -83,10 +87,10 @@ def collations() -> ResultSet:
 def character_sets() -> ResultSet:
     """Return the unfiltered result of SHOW CHARACTER SET."""
     columns = [
-        _text("Charset"),
-        _text("Description", 8192),
-        _text("Default collation"),
-        _number("Maxlen", ColumnType.LONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
+        _make_text_column("Charset"),
+        _make_text_column("Description", 8192),
+        _make_text_column("Default collation"),
+        _make_number_column("Maxlen", ColumnType.LONG, ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED),
     ]
     return ResultSet(columns=columns, rows=_CHARACTER_SETS)
 
@@ -94,11 +98,14 @@ def character_sets() -> ResultSet:
 def engines() -> ResultSet:
     """Return the result of SHOW ENGINES, which has no rows."""
     columns = [
-        _text("Engine"),
-        _text("Support", 32),
-        _text("Comment", 320),
-        *(_text(name, _YES_NO_BYTES, nullable=True) for name in ("Transactions", "XA")),
-        _text("Savepoints", _YES_NO_BYTES, nullable=True),
+        _make_text_column("Engine"),
+        _make_text_column("Support", 32),
+        _make_text_column("Comment", 320),
+        *(
+            _make_text_column(name, _YES_NO_COLUMN_BYTES, nullable=True)
+            for name in ("Transactions", "XA")
+        ),
+        _make_text_column("Savepoints", _YES_NO_COLUMN_BYTES, nullable=True),
     ]
     return ResultSet(columns=columns)
 
@@ -108,14 +115,14 @@ def plugins(*, semi_sync: bool, license_name: str) -> ResultSet:
     is offered.
     """
     columns = [
-        _text("Name"),
-        _text("Status", 40),
-        _text("Type", 320),
-        _text("Library", nullable=True),
-        _text("License", 320, nullable=True),
+        _make_text_column("Name"),
+        _make_text_column("Status", 40),
+        _make_text_column("Type", 320),
+        _make_text_column("Library", nullable=True),
+        _make_text_column("License", 320, nullable=True),
     ]
     rows: list[list[Value]] = [
-        [name, "ACTIVE", "AUTHENTICATION", None, license_name] for name in _PLUGINS
+        [name, "ACTIVE", "AUTHENTICATION", None, license_name] for name in _AUTH_PLUGIN_NAMES
     ]
     if semi_sync:
         rows.append([_SEMI_SYNC_PLUGIN, "ACTIVE", "REPLICATION", None, license_name])
@@ -129,11 +136,13 @@ def tables(database: str, *, pattern: str | None, full: bool) -> ResultSet:
     database = database.lower()
     if pattern is not None and database == INFORMATION_SCHEMA:
         pattern = pattern.upper()  # information_schema's names are in upper case
-    name = filtered_name(f"Tables_in_{database}", pattern)
-    return ResultSet(columns=[_text(name), *([_choice("Table_type", 44)] if full else [])])
+    name = column_name_with_pattern(f"Tables_in_{database}", pattern)
+    return ResultSet(
+        columns=[_make_text_column(name), *([_make_enum_column("Table_type", 44)] if full else [])]
+    )
 
 
-def filtered_name(name: str, pattern: str | None) -> str:
+def column_name_with_pattern(name: str, pattern: str | None) -> str:
     """Append the LIKE pattern, if any, to a column name, as MySQL does in SHOW DATABASES and SHOW
     TABLES.
     """

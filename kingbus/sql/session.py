@@ -10,9 +10,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kingbus.accounts.users import REPLICATION, allows
+from kingbus.accounts.users import REPLICATION, has_any_right
 from kingbus.mysql.constants import ServerStatus
-from kingbus.mysql.errors import access_denied_to_database, holds_no_tables, privilege_required
+from kingbus.mysql.errors import (
+    access_denied_to_database,
+    privilege_required,
+    relay_has_no_tables_error,
+)
 from kingbus.relay.log_end import LogEnd
 from kingbus.security.requirement import NONE, Requirement
 from kingbus.sql.administration import Administration, Note
@@ -89,7 +93,7 @@ class ServerProperties(VariableProperties, Protocol):
         """
         ...
 
-    def node_for(self, replica: str) -> str:
+    def preferred_node_for_replica(self, replica: str) -> str:
         """Return the name of the node that a replica should move to; empty if the replica may
         stay.
         """
@@ -294,14 +298,14 @@ class Session:
             raise access_denied_to_database(self.user, self.host, database)
         self.database = database
 
-    def check_listing(self, what: str) -> None:
+    def refuse_listing_for_connector(self, what: str) -> None:
         """Refuse to list tables, with error 1235, if the client may be a CDC connector.
 
         A connector would take the empty list for a complete snapshot, and go on to read the binary
         log.
         """
         if self.may_be_connector and REPLICATION in self.rights:
-            raise holds_no_tables(what)
+            raise relay_has_no_tables_error(what)
 
     def is_own(self, user: str | None, host: str) -> bool:
         """Return whether this is the user's own account. A `user` of None stands for
@@ -313,5 +317,5 @@ class Session:
         """Raise error 1227, which names MySQL's `privilege`, unless the user has one of these
         rights.
         """
-        if not allows(self.rights, *rights):
+        if not has_any_right(self.rights, *rights):
             raise privilege_required(privilege)

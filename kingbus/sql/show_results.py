@@ -9,27 +9,27 @@ from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
     no_database_selected,
     no_such_channel,
-    reads_some_tables,
     show_binlog_events_failed,
+    table_filter_denied_error,
     unknown_database,
 )
 from kingbus.mysql.resultset import Column, ResultSet, Value
 from kingbus.sql import server_lists
-from kingbus.sql.conditions import truth
+from kingbus.sql.conditions import is_sql_true
 from kingbus.sql.evaluation import Scope, check, evaluate, like
 from kingbus.sql.replica_status import replica_status
 from kingbus.sql.session import DATABASES, Connections, ServerProperties, Session
 from kingbus.sql.statements import Show
-from kingbus.sql.table_columns import SHOWS, columns_of
+from kingbus.sql.table_columns import EMPTY_SHOW_COLUMNS, parse_column_specs
 from kingbus.sql.tables import process_rows, status_rows, variable_rows
-from kingbus.sql.user_table import create_user, grants
+from kingbus.sql.user_table import grants, show_create_user_result
 
 BINLOG_EVENTS_MAX: Final = 10_000
 """The maximum number of rows in one SHOW BINLOG EVENTS, which is about a megabyte. Clients get
 further rows with LIMIT.
 """
 
-_COUNT: Final = ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED
+_UNSIGNED_NOT_NULL_FLAGS: Final = ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED
 
 
 async def show(show: Show, scope: Scope) -> ResultSet:
@@ -38,44 +38,52 @@ async def show(show: Show, scope: Scope) -> ResultSet:
     match show.what:
         case "variables":
             rows = variable_rows(session, show.scope)
-            return await _apply_like_or_where(show, _texts("Variable_name", "Value"), rows, scope)
+            return await _apply_like_or_where(
+                show, _make_text_columns("Variable_name", "Value"), rows, scope
+            )
         case "status":
             rows = status_rows(session, connections)
-            return await _apply_like_or_where(show, _texts("Variable_name", "Value"), rows, scope)
+            return await _apply_like_or_where(
+                show, _make_text_columns("Variable_name", "Value"), rows, scope
+            )
         case "databases":
             # Refuse CDC connectors already at SHOW DATABASES, because they silently skip a database
             # whose tables cannot be listed.
-            session.check_listing("SHOW DATABASES")
-            name = server_lists.filtered_name("Database", show.pattern)
-            return await _apply_like_or_where(show, _texts(name), [[DATABASES[0]]], scope)
+            session.refuse_listing_for_connector("SHOW DATABASES")
+            name = server_lists.column_name_with_pattern("Database", show.pattern)
+            return await _apply_like_or_where(
+                show, _make_text_columns(name), [[DATABASES[0]]], scope
+            )
         case "collation" | "character set" | "engines" | "plugins" | "tables" | "full tables":
-            found = _server_list(show, session)
+            found = _show_server_list(show, session)
             return await _apply_like_or_where(show, found.columns, found.rows, scope)
-        case what if what in SHOWS:
-            if show.database is not None or what not in _OF_ALL_DATABASES:
-                _database(show, session)
-            return await _apply_like_or_where(show, columns_of(SHOWS[what]), [], scope)
+        case what if what in EMPTY_SHOW_COLUMNS:
+            if show.database is not None or what not in _SHOWS_NEEDING_NO_DATABASE:
+                _resolve_show_database(show, session)
+            return await _apply_like_or_where(
+                show, parse_column_specs(EMPTY_SHOW_COLUMNS[what]), [], scope
+            )
         case "grants":
             return grants(session, show.user, show.host)
         case "create user":
-            return create_user(session, show.user, show.host)
+            return show_create_user_result(session, show.user, show.host)
         case "processlist" | "full processlist":
-            return _processlist(session, connections, full=show.what.startswith("full"))
+            return _show_processlist(session, connections, full=show.what.startswith("full"))
         case "binlog events":
             # Events reveal the content of statements, so the right to monitor is not enough.
             session.require(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
             if session.is_filtered:
-                raise reads_some_tables("SHOW BINLOG EVENTS")
-            return await _binlog_events(show, session.properties)
+                raise table_filter_denied_error("SHOW BINLOG EVENTS")
+            return await _show_binlog_events(show, session.properties)
         case _:
             session.require(REPLICATION, MONITOR, privilege="SUPER, REPLICATION CLIENT")
             return await _show_replication(show, session.properties, connections)
 
 
-_OF_ALL_DATABASES: Final = frozenset({"function status", "procedure status", "privileges"})
+_SHOWS_NEEDING_NO_DATABASE: Final = frozenset({"function status", "procedure status", "privileges"})
 
 
-def _database(show: Show, session: Session) -> str:
+def _resolve_show_database(show: Show, session: Session) -> str:
     """Return the database whose tables are to be shown. Raises error 1046 if none is selected, and
     1049 if it is unknown.
     """
@@ -83,7 +91,7 @@ def _database(show: Show, session: Session) -> str:
     if not database:
         raise no_database_selected()
     if database.lower() not in DATABASES:
-        session.check_listing(f"tables of {database}")
+        session.refuse_listing_for_connector(f"tables of {database}")
         raise unknown_database(database)
     return database
 
@@ -93,11 +101,11 @@ async def _show_replication(
 ) -> ResultSet:
     match show.what:
         case "binary log status":
-            return _binary_log_status(properties)
+            return _show_binary_log_status(properties)
         case "binary logs":
-            return _binary_logs(properties)
+            return _show_binary_logs(properties)
         case "replicas":
-            return _replicas(show, properties, connections)
+            return _show_replicas(show, properties, connections)
         case "replica status":
             channels = properties.channels
             if show.channel:
@@ -111,7 +119,7 @@ async def _show_replication(
             raise AssertionError(what)
 
 
-def _server_list(show: Show, session: Session) -> ResultSet:
+def _show_server_list(show: Show, session: Session) -> ResultSet:
     match show.what:
         case "collation":
             return server_lists.collations()
@@ -126,26 +134,26 @@ def _server_list(show: Show, session: Session) -> ResultSet:
             )
         case _:
             return server_lists.tables(
-                _database(show, session),
+                _resolve_show_database(show, session),
                 pattern=show.pattern,
                 full=show.what.startswith("full"),
             )
 
 
-def _texts(*names: str) -> list[Column]:
+def _make_text_columns(*names: str) -> list[Column]:
     return [Column(name=name) for name in names]
 
 
-def _verbatim(*names: str) -> list[Column]:
+def _make_verbatim_columns(*names: str) -> list[Column]:
     return [Column(name=name, is_verbatim=True) for name in names]
 
 
-def _number(name: str) -> Column:
-    return Column(name=name, type=ColumnType.LONGLONG, flags=_COUNT)
+def _make_bigint_column(name: str) -> Column:
+    return Column(name=name, type=ColumnType.LONGLONG, flags=_UNSIGNED_NOT_NULL_FLAGS)
 
 
-def _small_number(name: str) -> Column:
-    return Column(name=name, type=ColumnType.LONG, flags=_COUNT)
+def _make_int_column(name: str) -> Column:
+    return Column(name=name, type=ColumnType.LONG, flags=_UNSIGNED_NOT_NULL_FLAGS)
 
 
 async def _apply_like_or_where(
@@ -157,7 +165,9 @@ async def _apply_like_or_where(
         names = {column.name.lower(): place for place, column in enumerate(columns)}
         scope = replace(scope, clause="where clause", columns=columns, names=names)
         check(show.where, scope)
-        rows = [row for row in rows if truth(await evaluate(show.where, replace(scope, row=row)))]
+        rows = [
+            row for row in rows if is_sql_true(await evaluate(show.where, replace(scope, row=row)))
+        ]
     return ResultSet(columns=columns, rows=rows)
 
 
@@ -165,7 +175,11 @@ def warnings(show: Show, session: Session) -> ResultSet:
     """Answer SHOW WARNINGS or SHOW ERRORS with the notes and the error of the preceding
     statement.
     """
-    columns = [*_texts("Level"), _small_number("Code"), *_texts("Message")]
+    columns = [
+        *_make_text_columns("Level"),
+        _make_int_column("Code"),
+        *_make_text_columns("Message"),
+    ]
     last = None if show.limit is None else show.offset + show.limit
     rows: list[list[Value]] = []
     if show.what == "warnings":
@@ -175,12 +189,12 @@ def warnings(show: Show, session: Session) -> ResultSet:
     return ResultSet(columns=columns, rows=rows[show.offset : last])
 
 
-def _processlist(session: Session, connections: Connections, *, full: bool) -> ResultSet:
+def _show_processlist(session: Session, connections: Connections, *, full: bool) -> ResultSet:
     columns = [
-        _number("Id"),
-        *_texts("User", "Host", "db", "Command"),
-        _small_number("Time"),
-        *_texts("State"),
+        _make_bigint_column("Id"),
+        *_make_text_columns("User", "Host", "db", "Command"),
+        _make_int_column("Time"),
+        *_make_text_columns("State"),
         Column(name="Info", type=ColumnType.LONG_BLOB) if full else Column(name="Info"),
     ]
     rows = process_rows(session, connections)
@@ -189,36 +203,40 @@ def _processlist(session: Session, connections: Connections, *, full: bool) -> R
     return ResultSet(columns=columns, rows=rows)
 
 
-def _binary_log_status(properties: ServerProperties) -> ResultSet:
+def _show_binary_log_status(properties: ServerProperties) -> ResultSet:
     columns = [
-        *_verbatim("File"),
-        _number("Position"),
-        *_verbatim("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
+        *_make_verbatim_columns("File"),
+        _make_bigint_column("Position"),
+        *_make_verbatim_columns("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
     ]
     end = properties.visible_position()
     rows: list[list[Value]] = [] if end is None else [[*end, "", "", properties.gtid_executed()]]
     return ResultSet(columns=columns, rows=rows)
 
 
-def _binary_logs(properties: ServerProperties) -> ResultSet:
-    columns = [*_verbatim("Log_name"), _number("File_size"), *_verbatim("Encrypted")]
+def _show_binary_logs(properties: ServerProperties) -> ResultSet:
+    columns = [
+        *_make_verbatim_columns("Log_name"),
+        _make_bigint_column("File_size"),
+        *_make_verbatim_columns("Encrypted"),
+    ]
     return ResultSet(
         columns=columns, rows=[[name, size, "No"] for name, size in properties.binlog_files()]
     )
 
 
-async def _binlog_events(show: Show, properties: ServerProperties) -> ResultSet:
+async def _show_binlog_events(show: Show, properties: ServerProperties) -> ResultSet:
     limit = BINLOG_EVENTS_MAX if show.limit is None else min(show.limit, BINLOG_EVENTS_MAX)
     events = await properties.binlog_events(show.file, show.position, show.offset, limit)
     if events is None:
         raise show_binlog_events_failed("Could not find target log")
     columns = [
-        *_verbatim("Log_name"),
-        _number("Pos"),
-        *_verbatim("Event_type"),
-        _small_number("Server_id"),
-        _number("End_log_pos"),
-        *_verbatim("Info"),
+        *_make_verbatim_columns("Log_name"),
+        _make_bigint_column("Pos"),
+        *_make_verbatim_columns("Event_type"),
+        _make_int_column("Server_id"),
+        _make_bigint_column("End_log_pos"),
+        *_make_verbatim_columns("Info"),
     ]
     rows: list[list[Value]] = [
         [row.file, row.position, row.event_type, row.server_id, row.end_position, row.info]
@@ -227,16 +245,16 @@ async def _binlog_events(show: Show, properties: ServerProperties) -> ResultSet:
     return ResultSet(columns=columns, rows=rows)
 
 
-def _replicas(show: Show, properties: ServerProperties, connections: Connections) -> ResultSet:
+def _show_replicas(show: Show, properties: ServerProperties, connections: Connections) -> ResultSet:
     source, replica = (
         ("Master_id", "Slave_UUID") if show.old_words else ("Source_Id", "Replica_UUID")
     )
     columns = [
-        _small_number("Server_id" if show.old_words else "Server_Id"),
-        *_texts("Host"),
-        _small_number("Port"),
-        _small_number(source),
-        *_texts(replica),
+        _make_int_column("Server_id" if show.old_words else "Server_Id"),
+        *_make_text_columns("Host"),
+        _make_int_column("Port"),
+        _make_int_column(source),
+        *_make_text_columns(replica),
     ]
     rows: list[list[Value]] = [
         [found.server_id, found.host, found.port, properties.server_id, found.uuid]

@@ -28,7 +28,7 @@ from typing import Final
 
 from kingbus.mysql.resultset import Value
 
-CHANNEL: Final = "group_replication_applier"
+GROUP_REPLICATION_CHANNEL: Final = "group_replication_applier"
 PLUGIN: Final = "group_replication"
 
 
@@ -59,12 +59,12 @@ class SourceNode:
     """
 
     @property
-    def takes_replicas(self) -> bool:
+    def accepts_new_replicas(self) -> bool:
         """Whether replicas may move to this node now."""
         return self.is_up and not self.is_leaving
 
 
-def group_members(
+def build_group_member_rows(
     nodes: Sequence[SourceNode], server_uuid: str, version: str, *, chosen: str = ""
 ) -> list[list[Value]]:
     """Build the rows of performance_schema.replication_group_members from the cluster's nodes.
@@ -78,18 +78,18 @@ def group_members(
     unreached = "UNREACHABLE" if 2 * lost < len(nodes) else "RECOVERING"
 
     def state(node: SourceNode) -> str:
-        if node.takes_replicas:
+        if node.accepts_new_replicas:
             return "ONLINE"
         if node.is_up:
             return "RECOVERING"
         return "UNREACHABLE" if node.is_asked else unreached
 
     def is_secondary(node: SourceNode) -> bool:
-        return node.name == chosen if chosen else node.takes_replicas and not node.leads
+        return node.name == chosen if chosen else node.accepts_new_replicas and not node.leads
 
     return [
         [
-            CHANNEL,
+            GROUP_REPLICATION_CHANNEL,
             server_uuid if node.is_asked else str(uuid.uuid5(uuid.UUID(server_uuid), node.name)),
             node.host,
             node.port,

@@ -10,10 +10,15 @@ to the client.
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, holds_no_tables, not_supported, too_much_work
+from kingbus.mysql.errors import (
+    MySQLError,
+    not_supported_error,
+    relay_has_no_tables_error,
+    work_limit_exceeded_error,
+)
 from kingbus.sql import admin_statements
 from kingbus.sql.admin_statements import AdminStatement, UserStatement
-from kingbus.sql.expressions import OPERAND_RANK
+from kingbus.sql.expressions import SUM_OPERAND_PRECEDENCE
 from kingbus.sql.selects import SelectReader
 from kingbus.sql.syntax_tree import Expression, Literal, Select
 from kingbus.sql.tokens import Kind, syntax_error_near
@@ -40,8 +45,8 @@ class Set:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Show:
-    """A parsed SHOW statement. `what` names its kind (see `_SHOWS`), and `pattern` or `where`
-    filters its rows.
+    """A parsed SHOW statement. `what` names its kind (see `_SHOW_KINDS_BY_KEYWORDS`), and `pattern`
+    or `where` filters its rows.
 
     `user` and `host` are for SHOW GRANTS, where a `user` of None means the current user. `database`
     is for SHOW TABLES, where None means the current database.
@@ -188,71 +193,71 @@ class _Parser(SelectReader):
     def statement(self) -> Statement:
         if self.next.kind is Kind.END or self.operator(";"):
             raise MySQLError(1065, "42000", "Query was empty")
-        parsed = self._statement()
+        parsed = self._parse_statement_body()
         self.end()
         return parsed
 
-    def _statement(self) -> Statement:
+    def _parse_statement_body(self) -> Statement:
         token = self.take()
         first = token.text.upper() if token.kind is Kind.WORD else ""
         if token.kind is Kind.OPERATOR and token.text == "(" and self.next.is_word("SELECT"):
-            raise not_supported("a query in parentheses")
+            raise not_supported_error("a query in parentheses")
         match first:
             case "SELECT":
                 return self.select()
             case "SET" if self.word("STATEMENT"):
-                return self._with_settings()
+                return self._parse_set_statement_for()
             case "SET":
                 return self._set()
             case "SHOW":
                 return self._show()
             case "DO":
-                return self._do()
+                return self._parse_do_statement()
             case "KILL":
-                return self._kill()
+                return self._parse_kill()
             case "USE":
                 return self._use()
             case "BEGIN" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE":
-                return self._transaction(first)
+                return self._parse_transaction_control(first)
             case "START" if self.next.is_word("TRANSACTION"):
-                return self._transaction(first)
+                return self._parse_transaction_control(first)
             case "LOCK" | "BACKUP" | "CLONE" | "TABLE" | "HANDLER" | "DESC" | "DESCRIBE":
-                raise holds_no_tables(first)
+                raise relay_has_no_tables_error(first)
             case "UNLOCK":
-                return self._unlock()
+                return self._parse_unlock()
             case "PURGE":
-                return self._purge()
+                return self._parse_purge_logs()
             case "START" | "STOP" | "RESET" | "CHANGE" | "FLUSH":
-                return self._control(first)
+                return self._parse_control_statement(first)
             case "CREATE" | "ALTER" | "DROP" if self.word("USER"):
-                return self._users(first)
+                return self._parse_user_statement(first)
             case "GRANT":
                 return admin_statements.parse_grant(self)
             case "REVOKE":
                 return admin_statements.parse_revoke(self)
             case _ if first in _UNSUPPORTED_STATEMENTS:
-                raise not_supported(first)
+                raise not_supported_error(first)
             case _:
                 raise syntax_error_near(self.sql, token.start)
 
-    def _control(self, first: str) -> Statement:
+    def _parse_control_statement(self, first: str) -> Statement:
         match first:
             case "CHANGE":
-                return admin_statements.parse_change(self)
+                return admin_statements.parse_change_source(self)
             case "FLUSH":
                 return admin_statements.parse_flush(self)
             case _ if self.next.is_word("GROUP_REPLICATION"):
-                return self._administer(first, "GROUP_REPLICATION_ADMIN")
+                return self._skip_unsupported_statement(first, "GROUP_REPLICATION_ADMIN")
             case "START" | "STOP":
                 return admin_statements.parse_start_stop(
                     self, "START" if first == "START" else "STOP"
                 )
             case _ if self.next.is_word("MASTER", "BINARY", "QUERY", "PERSIST"):
-                return self._administer(first, "RELOAD")
+                return self._skip_unsupported_statement(first, "RELOAD")
             case _:
                 return admin_statements.parse_reset(self)
 
-    def _users(self, first: str) -> Statement:
+    def _parse_user_statement(self, first: str) -> Statement:
         match first:
             case "CREATE":
                 return admin_statements.parse_create_user(self)
@@ -261,31 +266,31 @@ class _Parser(SelectReader):
             case _:
                 return admin_statements.parse_drop_user(self)
 
-    def _with_settings(self) -> Statement:
+    def _parse_set_statement_for(self) -> Statement:
         """Parse MariaDB's `SET STATEMENT max_statement_time=30 FOR SELECT 1`, and return the inner
         statement.
 
         Connectors use this form to limit a query. The settings are ignored, because the relay
         applies its own limits to every query.
         """
-        self._assignment()
+        self._parse_assignment()
         while self.operator(","):
-            self._assignment()
+            self._parse_assignment()
         if not self.word("FOR"):
             raise self.error()
         if self.next.is_word("SET"):
-            raise not_supported("SET in SET STATEMENT")
-        return self._statement()
+            raise not_supported_error("SET in SET STATEMENT")
+        return self._parse_statement_body()
 
     def _set(self) -> Set | UserStatement:
         if self.word("PASSWORD"):
             return admin_statements.parse_set_password(self)
-        assignments = self._assignment()
+        assignments = self._parse_assignment()
         while self.operator(","):
-            assignments += self._assignment()
+            assignments += self._parse_assignment()
         return Set(assignments=tuple(assignments))
 
-    def _assignment(self) -> list[Assignment]:
+    def _parse_assignment(self) -> list[Assignment]:
         if self.word("NAMES") or self.words("CHARACTER", "SET") or self.word("CHARSET"):
             value = Literal("utf8mb4" if self.word("DEFAULT") else self.text())
             if self.word("COLLATE"):
@@ -293,11 +298,11 @@ class _Parser(SelectReader):
             return [Assignment(scope="names", name="", value=value)]
         for word in ("ROLE", "RESOURCE"):
             if self.next.is_word(word):
-                raise not_supported(f"SET {word}")
+                raise not_supported_error(f"SET {word}")
         scope = self.word("GLOBAL", "PERSIST", "PERSIST_ONLY", "SESSION", "LOCAL")
         if self.word("TRANSACTION"):
             # Isolation level and access mode have no effect, as there are no transactions.
-            self._characteristics()
+            self._parse_transaction_options()
             return []
         token = self.take()
         if token.kind is Kind.USER_VARIABLE and not scope:
@@ -318,21 +323,21 @@ class _Parser(SelectReader):
 
     def _show(self) -> Show:
         old_words = self.next.is_word("MASTER", "SLAVE")
-        for words, what in _SHOWS:
+        for words, what in _SHOW_KINDS_BY_KEYWORDS:
             if self.words(*words):
-                return self._show_rest(what, old_words=old_words)
+                return self._parse_show_arguments(what, old_words=old_words)
         scope = self.word("GLOBAL", "SESSION", "LOCAL")
         what = self.word("VARIABLES", "STATUS")
         if what:
             show_scope = "global" if scope == "GLOBAL" else "session"
-            return self._show_filter(what.lower(), scope=show_scope)
-        if not scope and self.next.is_word(*_SHOWS_OF_TABLES):
-            raise holds_no_tables(f"SHOW {self.next.text.upper()}")
-        if not scope and self.next.is_word(*_OTHER_SHOWS):
-            raise not_supported(f"SHOW {self.next.text.upper()}")
+            return self._parse_like_or_where(what.lower(), scope=show_scope)
+        if not scope and self.next.is_word(*_TABLE_SPECIFIC_SHOW_KEYWORDS):
+            raise relay_has_no_tables_error(f"SHOW {self.next.text.upper()}")
+        if not scope and self.next.is_word(*_UNSUPPORTED_SHOW_KEYWORDS):
+            raise not_supported_error(f"SHOW {self.next.text.upper()}")
         raise self.error()
 
-    def _show_rest(self, what: str, *, old_words: bool) -> Show:
+    def _parse_show_arguments(self, what: str, *, old_words: bool) -> Show:
         match what:
             case "binlog events":
                 file = self.text() if self.word("IN") else ""
@@ -346,61 +351,61 @@ class _Parser(SelectReader):
             case "grants":
                 if not self.word("FOR"):
                     return Show(what=what)
-                return self._show_of_user(what)
+                return self._parse_show_for_account(what)
             case "create user":
-                return self._show_of_user(what)
+                return self._parse_show_for_account(what)
             case "warnings" | "errors":
                 offset, limit = self.limit()
                 return Show(what=what, offset=offset, limit=limit)
             case (
                 "databases" | "collation" | "character set" | "function status" | "procedure status"
             ):
-                return self._show_filter(what)
+                return self._parse_like_or_where(what)
             case "tables" | "full tables" | "table status" | "triggers" | "events" | "open tables":
                 database = self.text() if self.word("FROM", "IN") else None
-                return replace(self._show_filter(what), database=database)
+                return replace(self._parse_like_or_where(what), database=database)
             case _:
                 return Show(what=what, old_words=old_words)
 
-    def _show_of_user(self, what: str) -> Show:
+    def _parse_show_for_account(self, what: str) -> Show:
         account = admin_statements.parse_account(self)
         return Show(what=what, user=account.user, host=account.host)
 
-    def _show_filter(self, what: str, *, scope: str = "") -> Show:
+    def _parse_like_or_where(self, what: str, *, scope: str = "") -> Show:
         if self.word("LIKE"):
             return Show(what=what, scope=scope, pattern=self.string())
         if self.word("WHERE"):
             return Show(what=what, scope=scope, where=self.expression())
         return Show(what=what, scope=scope)
 
-    def _unlock(self) -> Nothing:
+    def _parse_unlock(self) -> Nothing:
         """Parse UNLOCK, which is accepted without effect because clients send it when they clean
         up.
         """
         self.expect_word("TABLES", "TABLE", "INSTANCE", "BINLOG")
         return Nothing()
 
-    def _do(self) -> Do:
+    def _parse_do_statement(self) -> Do:
         expressions = [self.item()[0]]
         while self.operator(","):
             expressions.append(self.item()[0])
         return Do(expressions=tuple(expressions))
 
-    def _kill(self) -> Kill:
+    def _parse_kill(self) -> Kill:
         kind = self.word("CONNECTION", "QUERY", "HARD", "SOFT")
         return Kill(thread_id=self.integer(), query_only=kind == "QUERY")
 
     def _use(self) -> Use:
         return Use(database=self.text())
 
-    def _transaction(self, first: str) -> Nothing | Transaction:
-        rest = self._characteristics()
+    def _parse_transaction_control(self, first: str) -> Nothing | Transaction:
+        rest = self._parse_transaction_options()
         if first in {"SAVEPOINT", "RELEASE"} or "TO" in rest:
             return Nothing()
         is_chained = "CHAIN" in rest and "NO CHAIN" not in " ".join(rest)
         return Transaction(is_open=first in {"BEGIN", "START"} or is_chained)
 
-    def _characteristics(self) -> list[str]:
+    def _parse_transaction_options(self) -> list[str]:
         """Consume and return the trailing words of a transaction statement, such as WORK, READ
         ONLY, AND NO CHAIN or TO SAVEPOINT x.
         """
@@ -409,12 +414,12 @@ class _Parser(SelectReader):
             if self.next.is_word("CONSISTENT"):
                 # A client that reads tables in such a snapshot would conclude that there are no
                 # tables.
-                raise holds_no_tables("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+                raise relay_has_no_tables_error("START TRANSACTION WITH CONSISTENT SNAPSHOT")
             if self.next.kind in {Kind.WORD, Kind.QUOTED}:
                 words.append(self.take().text.upper())
         return words
 
-    def _purge(self) -> PurgeLogs:
+    def _parse_purge_logs(self) -> PurgeLogs:
         self.expect_word("BINARY", "MASTER")
         self.expect_word("LOGS")
         if self.word("TO"):
@@ -422,12 +427,12 @@ class _Parser(SelectReader):
         self.expect_word("BEFORE")
         if self.word("DATE_SUB", "SUBDATE"):
             self.expect_operator("(")
-            before = self.expression(OPERAND_RANK)
+            before = self.expression(SUM_OPERAND_PRECEDENCE)
             self.expect_operator(",")
             seconds = self._interval()
             self.expect_operator(")")
             return PurgeLogs(before=before, seconds=seconds)
-        before = self.expression(OPERAND_RANK)
+        before = self.expression(SUM_OPERAND_PRECEDENCE)
         return PurgeLogs(before=before, seconds=self._interval() if self.operator("-") else 0)
 
     def _interval(self) -> int:
@@ -436,7 +441,7 @@ class _Parser(SelectReader):
         number = self.integer()
         return number * _INTERVAL_SECONDS[self.expect_word(*_INTERVAL_SECONDS)]
 
-    def _administer(self, first: str, privilege: str) -> UnsupportedAdminStatement:
+    def _skip_unsupported_statement(self, first: str, privilege: str) -> UnsupportedAdminStatement:
         """Skip over an unsupported administrative statement. Only its first words are kept, because
         the rest may contain passwords.
         """
@@ -448,7 +453,7 @@ class _Parser(SelectReader):
         return UnsupportedAdminStatement(name=" ".join(name), privilege=privilege)
 
 
-_SHOWS: Final[tuple[tuple[tuple[str, ...], str], ...]] = (
+_SHOW_KINDS_BY_KEYWORDS: Final[tuple[tuple[tuple[str, ...], str], ...]] = (
     (("MASTER", "STATUS"), "binary log status"),
     (("BINARY", "LOG", "STATUS"), "binary log status"),
     (("BINLOG", "STATUS"), "binary log status"),
@@ -488,7 +493,7 @@ _SHOWS: Final[tuple[tuple[tuple[str, ...], str], ...]] = (
     (("PRIVILEGES",), "privileges"),
 )
 
-_SHOWS_OF_TABLES: Final = (
+_TABLE_SPECIFIC_SHOW_KEYWORDS: Final = (
     "COLUMNS",
     "CREATE",
     "FIELDS",
@@ -502,7 +507,7 @@ _SHOWS_OF_TABLES: Final = (
 relay has no tables.
 """
 
-_OTHER_SHOWS: Final = (
+_UNSUPPORTED_SHOW_KEYWORDS: Final = (
     "ENGINE",
     "PROFILE",
     "PROFILES",
@@ -517,7 +522,7 @@ _OTHER_SHOWS: Final = (
 )
 
 
-LEVELS_MAX: Final = 200
+SYNTAX_TREE_DEPTH_MAX: Final = 200
 """The maximum depth of a statement's syntax tree. Evaluation needs up to four nested calls per
 level, and Python allows a thousand.
 """
@@ -533,20 +538,20 @@ def parse(sql: str) -> Statement:
     statement = parser.statement()
     # Check the depth only for a long statement, because a syntax tree cannot have more levels than
     # tokens.
-    if len(parser.tokens) > LEVELS_MAX:
-        _check_levels(statement)
+    if len(parser.tokens) > SYNTAX_TREE_DEPTH_MAX:
+        _check_syntax_tree_depth(statement)
     return statement
 
 
-def _check_levels(statement: Statement) -> None:
+def _check_syntax_tree_depth(statement: Statement) -> None:
     """Raise error 3170 if a statement's syntax tree is too deep. Even `1+1+1` adds one level per
     operator.
     """
     left: list[tuple[object, int]] = [(statement, 1)]
     while left:
         part, level = left.pop()
-        if level > LEVELS_MAX:
-            raise too_much_work("operators inside each other", LEVELS_MAX)
+        if level > SYNTAX_TREE_DEPTH_MAX:
+            raise work_limit_exceeded_error("operators inside each other", SYNTAX_TREE_DEPTH_MAX)
         if isinstance(part, tuple):
             left += ((each, level) for each in part)
         elif is_dataclass(part):

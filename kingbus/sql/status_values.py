@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from kingbus import metrics
 from kingbus.mysql.resultset import Value
 
-ACKNOWLEDGED: Final = "kingbus_semi_sync_acknowledged_"
+ACKNOWLEDGED_STATUS_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
 
 
 class Process(Protocol):
@@ -31,11 +31,11 @@ class ConnectionStats(Protocol):
     def acknowledged(self) -> Mapping[str, tuple[str, int]]: ...
 
 
-def _dumps(connections: ConnectionStats) -> int:
+def _count_binlog_dumps(connections: ConnectionStats) -> int:
     return sum(each.command.startswith("Binlog Dump") for each in connections.processes())
 
 
-def _semi_sync() -> dict[str, Callable[[ConnectionStats], Value]]:
+def _build_semi_sync_readers() -> dict[str, Callable[[ConnectionStats], Value]]:
     """Build the table of semi-sync status variables, in both of MySQL's spellings. The relay never
     waits for a replica, so the counters of waiting sessions are 0.
     """
@@ -58,13 +58,13 @@ def _semi_sync() -> dict[str, Callable[[ConnectionStats], Value]]:
     return rows
 
 
-TABLE: Final[Mapping[str, Callable[[ConnectionStats], Value]]] = {
+STATUS_VARIABLE_READERS: Final[Mapping[str, Callable[[ConnectionStats], Value]]] = {
     # These status variables describe this relay node, not the source.
-    "Binlog_dump_threads": _dumps,
+    "Binlog_dump_threads": _count_binlog_dumps,
     "Threads_connected": lambda connections: len(connections.processes()),
-    "Threads_running": lambda connections: _dumps(connections) + 1,
+    "Threads_running": lambda connections: _count_binlog_dumps(connections) + 1,
     "Uptime": lambda connections: connections.uptime_seconds(),
-    **_semi_sync(),
+    **_build_semi_sync_readers(),
 }
 
 
@@ -76,10 +76,10 @@ def status_values(
 
     After them come the file and position that each semi-sync replica acknowledged last.
     """
-    values = {name: read(connections) for name, read in TABLE.items()}
+    values = {name: read(connections) for name, read in STATUS_VARIABLE_READERS.items()}
     values["Ssl_version"], values["Ssl_cipher"] = tls
     values = dict(sorted(values.items()))
     for replica, (file, position) in sorted(connections.acknowledged().items()):
-        name = f"{ACKNOWLEDGED}{replica.replace(' ', '_')}"
+        name = f"{ACKNOWLEDGED_STATUS_PREFIX}{replica.replace(' ', '_')}"
         values[name] = f"{file}:{position}" if file else ""
     return values

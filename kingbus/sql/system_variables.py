@@ -16,16 +16,16 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.mysql import result_charsets
 from kingbus.mysql.errors import (
     MySQLError,
-    not_supported,
+    not_supported_error,
     privilege_required,
     read_only_variable,
     unknown_character_set,
     unknown_variable,
-    wrong_value,
+    wrong_variable_value_error,
 )
-from kingbus.mysql.memory import Share, value_size
+from kingbus.mysql.memory import Share, value_memory_size
 from kingbus.mysql.resultset import Value
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
 
 class VariableProperties(Protocol):
@@ -95,46 +95,46 @@ class Variable:
     """
 
     @property
-    def is_switch(self) -> bool:
+    def is_boolean(self) -> bool:
         """Whether the variable is a boolean, which SELECT returns as 1 or 0 and SHOW as ON or
         OFF.
         """
         return self.value in {"ON", "OFF"} and not self.is_choice
 
 
-def _relay(read: Callable[[VariableProperties], Value]) -> Variable:
+def _relay_variable(read: Callable[[VariableProperties], Value]) -> Variable:
     return Variable(origin=Origin.RELAY, read=read)
 
 
-def _of_mysql(variable: Variable) -> Variable:
+def _only_for_mysql(variable: Variable) -> Variable:
     return replace(variable, needs=ExistenceCondition.MYSQL)
 
 
-def _of_mariadb(variable: Variable) -> Variable:
+def _only_for_mariadb(variable: Variable) -> Variable:
     return replace(variable, needs=ExistenceCondition.MARIADB)
 
 
-def _of_semi_sync(variable: Variable) -> Variable:
+def _only_with_semi_sync(variable: Variable) -> Variable:
     return replace(variable, needs=ExistenceCondition.SEMI_SYNC)
 
 
-def _of_old_mysql(variable: Variable) -> Variable:
+def _only_before_mysql_8_3(variable: Variable) -> Variable:
     return replace(variable, needs=ExistenceCondition.OLD_MYSQL)
 
 
-def _of_source_list(variable: Variable) -> Variable:
+def _only_for_auto_failover(variable: Variable) -> Variable:
     return replace(variable, needs=ExistenceCondition.SOURCE_LIST)
 
 
-def _choice(variable: Variable) -> Variable:
+def _as_enum_variable(variable: Variable) -> Variable:
     return replace(variable, is_choice=True)
 
 
-def _source(value: Value) -> Variable:
+def _variable_from_source(value: Value) -> Variable:
     return Variable(origin=Origin.SOURCE, value=value)
 
 
-def _fixed(value: Value) -> Variable:
+def _constant_variable(value: Value) -> Variable:
     return Variable(origin=Origin.FIXED, value=value)
 
 
@@ -147,105 +147,115 @@ TABLE: Final[Mapping[str, Variable]] = {
     "auto_increment_offset": _session(1),
     "autocommit": _session("ON"),
     "big_tables": _session("OFF"),
-    "binlog_checksum": _relay(lambda properties: properties.binlog_checksum),
-    "binlog_direct_non_transactional_updates": _source("OFF"),
-    "binlog_encryption": _fixed("OFF"),
-    "binlog_expire_logs_seconds": _fixed(0),
-    "binlog_format": _source("ROW"),
-    "binlog_order_commits": _source("ON"),
-    "binlog_row_image": _source("FULL"),
-    "binlog_row_metadata": _source("MINIMAL"),
-    "binlog_row_value_options": _source(""),
-    "binlog_rows_query_log_events": _source("OFF"),
-    "binlog_transaction_compression": _source("OFF"),
+    "binlog_checksum": _relay_variable(lambda properties: properties.binlog_checksum),
+    "binlog_direct_non_transactional_updates": _variable_from_source("OFF"),
+    "binlog_encryption": _constant_variable("OFF"),
+    "binlog_expire_logs_seconds": _constant_variable(0),
+    "binlog_format": _variable_from_source("ROW"),
+    "binlog_order_commits": _variable_from_source("ON"),
+    "binlog_row_image": _variable_from_source("FULL"),
+    "binlog_row_metadata": _variable_from_source("MINIMAL"),
+    "binlog_row_value_options": _variable_from_source(""),
+    "binlog_rows_query_log_events": _variable_from_source("OFF"),
+    "binlog_transaction_compression": _variable_from_source("OFF"),
     "character_set_client": _session("utf8mb4"),
     "character_set_connection": _session("utf8mb4"),
     "character_set_database": _session("utf8mb4"),
     "character_set_results": _session("utf8mb4"),
-    "character_set_server": _source("utf8mb4"),
-    "character_set_system": _fixed("utf8mb3"),
+    "character_set_server": _variable_from_source("utf8mb4"),
+    "character_set_system": _constant_variable("utf8mb3"),
     "collation_connection": _session("utf8mb4_0900_ai_ci"),
     "collation_database": _session("utf8mb4_0900_ai_ci"),
-    "collation_server": _source("utf8mb4_0900_ai_ci"),
+    "collation_server": _variable_from_source("utf8mb4_0900_ai_ci"),
     "completion_type": _session("NO_CHAIN"),
-    "default_storage_engine": _source("InnoDB"),
-    "enforce_gtid_consistency": _of_mysql(
-        _relay(lambda properties: "ON" if properties.gtid_mode == "ON" else "OFF")
+    "default_storage_engine": _variable_from_source("InnoDB"),
+    "enforce_gtid_consistency": _only_for_mysql(
+        _relay_variable(lambda properties: "ON" if properties.gtid_mode == "ON" else "OFF")
     ),
-    "error_count": _fixed(0),
-    "event_scheduler": _choice(_fixed("OFF")),
-    "expire_logs_days": _fixed(0),
-    "explicit_defaults_for_timestamp": _source("ON"),
+    "error_count": _constant_variable(0),
+    "event_scheduler": _as_enum_variable(_constant_variable("OFF")),
+    "expire_logs_days": _constant_variable(0),
+    "explicit_defaults_for_timestamp": _variable_from_source("ON"),
     "foreign_key_checks": _session("ON"),
-    "general_log": _fixed("OFF"),
+    "general_log": _constant_variable("OFF"),
     "group_concat_max_len": _session(1024),
-    "group_replication_group_name": _of_source_list(
-        _relay(lambda properties: properties.group_name)
+    "group_replication_group_name": _only_for_auto_failover(
+        _relay_variable(lambda properties: properties.group_name)
     ),
-    "gtid_binlog_pos": _of_mariadb(_relay(lambda properties: properties.gtid_binlog_pos())),
-    "gtid_binlog_state": _of_mariadb(_relay(lambda properties: properties.gtid_binlog_state())),
-    "gtid_current_pos": _of_mariadb(_relay(lambda properties: properties.gtid_binlog_pos())),
-    "gtid_domain_id": _of_mariadb(_fixed(0)),
-    "gtid_executed": _of_mysql(_relay(lambda properties: properties.gtid_executed())),
-    "gtid_mode": _of_mysql(_relay(lambda properties: properties.gtid_mode)),
+    "gtid_binlog_pos": _only_for_mariadb(
+        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    ),
+    "gtid_binlog_state": _only_for_mariadb(
+        _relay_variable(lambda properties: properties.gtid_binlog_state())
+    ),
+    "gtid_current_pos": _only_for_mariadb(
+        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    ),
+    "gtid_domain_id": _only_for_mariadb(_constant_variable(0)),
+    "gtid_executed": _only_for_mysql(
+        _relay_variable(lambda properties: properties.gtid_executed())
+    ),
+    "gtid_mode": _only_for_mysql(_relay_variable(lambda properties: properties.gtid_mode)),
     "gtid_next": _session("AUTOMATIC"),
-    "gtid_owned": _fixed(""),
-    "gtid_purged": _of_mysql(_relay(lambda properties: properties.gtid_purged())),
-    "gtid_slave_pos": _of_mariadb(_relay(lambda properties: properties.gtid_binlog_pos())),
-    "gtid_strict_mode": _of_mariadb(_fixed("ON")),
-    "have_openssl": _fixed("YES"),
-    "have_ssl": _fixed("YES"),
-    "hostname": _relay(lambda properties: properties.hostname),
+    "gtid_owned": _constant_variable(""),
+    "gtid_purged": _only_for_mysql(_relay_variable(lambda properties: properties.gtid_purged())),
+    "gtid_slave_pos": _only_for_mariadb(
+        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    ),
+    "gtid_strict_mode": _only_for_mariadb(_constant_variable("ON")),
+    "have_openssl": _constant_variable("YES"),
+    "have_ssl": _constant_variable("YES"),
+    "hostname": _relay_variable(lambda properties: properties.hostname),
     "identity": _session(0),
     "information_schema_stats_expiry": _session(86400),
-    "init_connect": _fixed(""),
+    "init_connect": _constant_variable(""),
     "innodb_lock_wait_timeout": _session(50),
-    "innodb_read_only": _fixed("ON"),
+    "innodb_read_only": _constant_variable("ON"),
     "interactive_timeout": _session(28800),
     "lc_messages": _session("en_US"),
     "lc_time_names": _session("en_US"),
-    "license": _fixed("Apache-2.0"),
+    "license": _constant_variable("Apache-2.0"),
     "lock_wait_timeout": _session(31536000),
-    "log_bin": _fixed("ON"),
-    "log_bin_basename": _fixed(""),
-    "log_bin_use_v1_row_events": _source("OFF"),
-    "log_replica_updates": _fixed("ON"),
-    "log_slave_updates": _fixed("ON"),
-    "lower_case_file_system": _source("OFF"),
-    "lower_case_table_names": _source(0),
-    "master_info_repository": _of_old_mysql(_fixed("TABLE")),
+    "log_bin": _constant_variable("ON"),
+    "log_bin_basename": _constant_variable(""),
+    "log_bin_use_v1_row_events": _variable_from_source("OFF"),
+    "log_replica_updates": _constant_variable("ON"),
+    "log_slave_updates": _constant_variable("ON"),
+    "lower_case_file_system": _variable_from_source("OFF"),
+    "lower_case_table_names": _variable_from_source(0),
+    "master_info_repository": _only_before_mysql_8_3(_constant_variable("TABLE")),
     "max_allowed_packet": _session(16 << 20),
-    "max_binlog_size": _source(1 << 30),
-    "max_connections": _fixed(0),
+    "max_binlog_size": _variable_from_source(1 << 30),
+    "max_connections": _constant_variable(0),
     "max_execution_time": _session(0),
     "net_buffer_length": _session(16384),
     "net_read_timeout": _session(30),
     "net_retry_count": _session(10),
     "net_write_timeout": _session(60),
-    "offline_mode": _fixed("OFF"),
+    "offline_mode": _constant_variable("OFF"),
     "optimizer_switch": _session(""),
-    "performance_schema": _fixed("OFF"),
-    "port": _relay(lambda properties: properties.port),
-    "protocol_version": _fixed(10),
-    "query_cache_size": _fixed(0),
-    "query_cache_type": _choice(_fixed("OFF")),
-    "read_only": _fixed("ON"),
-    "relay_log_info_repository": _of_old_mysql(_fixed("TABLE")),
-    "replica_net_timeout": _fixed(60),
-    "report_host": _relay(lambda properties: properties.reached_at[0]),
-    "report_port": _relay(lambda properties: properties.reached_at[1]),
-    "rpl_semi_sync_master_enabled": _of_semi_sync(_fixed("ON")),
-    "rpl_semi_sync_source_enabled": _of_semi_sync(_fixed("ON")),
-    "server_id": _relay(lambda properties: properties.server_id),
-    "server_id_bits": _fixed(32),
-    "server_uuid": _of_mysql(_relay(lambda properties: properties.server_uuid)),
-    "session_track_gtids": _choice(_session("OFF")),
+    "performance_schema": _constant_variable("OFF"),
+    "port": _relay_variable(lambda properties: properties.port),
+    "protocol_version": _constant_variable(10),
+    "query_cache_size": _constant_variable(0),
+    "query_cache_type": _as_enum_variable(_constant_variable("OFF")),
+    "read_only": _constant_variable("ON"),
+    "relay_log_info_repository": _only_before_mysql_8_3(_constant_variable("TABLE")),
+    "replica_net_timeout": _constant_variable(60),
+    "report_host": _relay_variable(lambda properties: properties.reached_at[0]),
+    "report_port": _relay_variable(lambda properties: properties.reached_at[1]),
+    "rpl_semi_sync_master_enabled": _only_with_semi_sync(_constant_variable("ON")),
+    "rpl_semi_sync_source_enabled": _only_with_semi_sync(_constant_variable("ON")),
+    "server_id": _relay_variable(lambda properties: properties.server_id),
+    "server_id_bits": _constant_variable(32),
+    "server_uuid": _only_for_mysql(_relay_variable(lambda properties: properties.server_uuid)),
+    "session_track_gtids": _as_enum_variable(_session("OFF")),
     "session_track_schema": _session("ON"),
     "session_track_state_change": _session("OFF"),
-    "skip_name_resolve": _fixed("ON"),
-    "slave_net_timeout": _fixed(60),
-    "slow_query_log": _fixed("OFF"),
-    "socket": _fixed(""),
+    "skip_name_resolve": _constant_variable("ON"),
+    "slave_net_timeout": _constant_variable(60),
+    "slow_query_log": _constant_variable("OFF"),
+    "socket": _constant_variable(""),
     "sql_auto_is_null": _session("OFF"),
     "sql_big_selects": _session("ON"),
     "sql_log_bin": _session("ON"),
@@ -258,9 +268,9 @@ TABLE: Final[Mapping[str, Variable]] = {
     "sql_safe_updates": _session("OFF"),
     "sql_select_limit": _session((1 << 64) - 1),
     "sql_warnings": _session("OFF"),
-    "super_read_only": _fixed("ON"),
-    "sync_binlog": _fixed(1),
-    "system_time_zone": _fixed("UTC"),
+    "super_read_only": _constant_variable("ON"),
+    "sync_binlog": _constant_variable(1),
+    "system_time_zone": _constant_variable("UTC"),
     "time_zone": _session("SYSTEM"),
     "timestamp": _session(0),
     "transaction_isolation": _session("REPEATABLE-READ"),
@@ -268,12 +278,12 @@ TABLE: Final[Mapping[str, Variable]] = {
     "tx_isolation": _session("REPEATABLE-READ"),
     "tx_read_only": _session("OFF"),
     "unique_checks": _session("ON"),
-    "version": _relay(lambda properties: properties.version),
-    "version_comment": _fixed("kingbus, a relay of binary logs"),
-    "version_compile_machine": _fixed(""),
-    "version_compile_os": _fixed("Linux"),
+    "version": _relay_variable(lambda properties: properties.version),
+    "version_comment": _constant_variable("kingbus, a relay of binary logs"),
+    "version_compile_machine": _constant_variable(""),
+    "version_compile_os": _constant_variable("Linux"),
     "wait_timeout": _session(28800),
-    "warning_count": _fixed(0),
+    "warning_count": _constant_variable(0),
 }
 
 SOURCE_VARIABLES: Final = tuple(
@@ -284,7 +294,7 @@ reports as its own.
 """
 
 
-_OF_TLS: Final = frozenset({"have_openssl", "have_ssl"})
+_TLS_SUPPORT_VARIABLES: Final = frozenset({"have_openssl", "have_ssl"})
 
 
 class SystemVariables:
@@ -324,10 +334,10 @@ class SystemVariables:
         place of the source.
         """
 
-    def _has(self, variable: Variable) -> bool:
+    def _variable_exists(self, variable: Variable) -> bool:
         match variable.needs:
             case ExistenceCondition.OLD_MYSQL:
-                is_old = version_of(self._properties.version).is_mysql_before(8, 3)
+                is_old = parse_server_version(self._properties.version).is_mysql_before(8, 3)
                 return is_old and self._properties.flavor == MYSQL
             case ExistenceCondition.MYSQL:
                 return self._properties.flavor == MYSQL
@@ -342,14 +352,14 @@ class SystemVariables:
 
     def names(self) -> list[str]:
         """Return the sorted names of all variables that exist for this session."""
-        return sorted(name for name, variable in TABLE.items() if self._has(variable))
+        return sorted(name for name, variable in TABLE.items() if self._variable_exists(variable))
 
     def get(self, name: str, scope: str = "") -> Value:
         """Return a variable's value as SHOW VARIABLES shows it. Raises error 1193 for an unknown
         name.
         """
         variable = TABLE.get(name)
-        if variable is None or not self._has(variable):
+        if variable is None or not self._variable_exists(variable):
             raise unknown_variable(name)
         if name in self.switched_off:
             return "OFF"
@@ -357,7 +367,7 @@ class SystemVariables:
             return self.overridden[name]
         if variable.read is not None:
             return variable.read(self._properties)
-        if name in _OF_TLS and not self._offers_tls:
+        if name in _TLS_SUPPORT_VARIABLES and not self._offers_tls:
             return "DISABLED"
         if variable.origin is Origin.SESSION and scope != "global" and name in self._session:
             return self._session[name]
@@ -373,7 +383,7 @@ class SystemVariables:
         for an unknown name.
         """
         value = self.get(name, scope)
-        if TABLE[name].is_switch and value in {"ON", "OFF"}:
+        if TABLE[name].is_boolean and value in {"ON", "OFF"}:
             return int(value == "ON")
         return value
 
@@ -381,7 +391,7 @@ class SystemVariables:
     def result_charset(self) -> result_charsets.Charset:
         """The character set in which this session gets results."""
         name = str(self._session.get("character_set_results"))
-        return result_charsets.BY_NAME.get(name, result_charsets.UTF8)
+        return result_charsets.CHARSET_BY_NAME.get(name, result_charsets.UTF8)
 
     def set(self, name: str, value: Value, *, scope: str, is_admin: bool = False) -> None:
         """Set a variable of this session.
@@ -396,17 +406,19 @@ class SystemVariables:
             raise read_only_variable(name)
         if scope == "global":
             raise (
-                not_supported(f"SET GLOBAL {name}")
+                not_supported_error(f"SET GLOBAL {name}")
                 if is_admin
                 else privilege_required("SUPER or SYSTEM_VARIABLES_ADMIN")
             )
         if isinstance(value, str) and len(value) > 4096:
-            raise wrong_value(name, value)
-        if variable.is_switch:
-            value = _switch(name, value)
+            raise wrong_variable_value_error(name, value)
+        if variable.is_boolean:
+            value = _parse_on_off_value(name, value)
         elif name.startswith("character_set_"):
-            value = _character_set(name, value)
-        self._share.hold(self._share.held - value_size(self._session.get(name)) + value_size(value))
+            value = _validate_character_set(name, value)
+        self._share.hold(
+            self._share.held - value_memory_size(self._session.get(name)) + value_memory_size(value)
+        )
         self._session[name] = value
 
     def set_default(self, name: str) -> None:
@@ -414,7 +426,7 @@ class SystemVariables:
         variable = TABLE.get(name)
         if variable is None or variable.origin is not Origin.SESSION:
             self.set(name, None, scope="session")
-        self._share.hold(self._share.held - value_size(self._session.pop(name, None)))
+        self._share.hold(self._share.held - value_memory_size(self._session.pop(name, None)))
 
     def clear(self) -> None:
         """Forget the session's settings."""
@@ -422,30 +434,33 @@ class SystemVariables:
         self._share.hold(0)
 
 
-def _character_set(name: str, value: Value) -> Value:
+def _validate_character_set(name: str, value: Value) -> Value:
     """Validate a character set, given by its name or by a collation id, and return its name. Raises
     error 1115 or 1231.
     """
     if value is None:
         if name != "character_set_results":
-            raise wrong_value(name, "NULL")
+            raise wrong_variable_value_error(name, "NULL")
         return None
     if isinstance(value, int):
-        value = result_charsets.BY_COLLATION.get(value, result_charsets.UTF8).name
+        value = result_charsets.CHARSET_BY_COLLATION.get(value, result_charsets.UTF8).name
     text = str(value).lower()
-    if text not in result_charsets.NAMES:
+    if text not in result_charsets.KNOWN_CHARSET_NAMES:
         raise unknown_character_set(str(value))
-    if name == "character_set_client" and result_charsets.BY_NAME.get(text) in result_charsets.WIDE:
-        raise wrong_value(name, text)
+    if (
+        name == "character_set_client"
+        and result_charsets.CHARSET_BY_NAME.get(text) in result_charsets.WIDE
+    ):
+        raise wrong_variable_value_error(name, text)
     return text
 
 
-def _switch(name: str, value: Value) -> Value:
+def _parse_on_off_value(name: str, value: Value) -> Value:
     match str(value).upper():
         case "1" | "ON" | "TRUE":
             return "ON"
         case "0" | "OFF" | "FALSE":
             return "OFF"
         case text:
-            error: MySQLError = wrong_value(name, text)
+            error: MySQLError = wrong_variable_value_error(name, text)
             raise error

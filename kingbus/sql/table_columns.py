@@ -168,7 +168,7 @@ PERFORMANCE_SCHEMA: Final[dict[str, str]] = {
 }
 """The columns of the supported tables of performance_schema."""
 
-SHOWS: Final[dict[str, str]] = {
+EMPTY_SHOW_COLUMNS: Final[dict[str, str]] = {
     "table status": """
         Name:v256! Engine:v256 Version:i Row_format:e40 Rows:lu Avg_row_length:lu Data_length:lu
         Max_data_length:lu Index_length:lu Data_free:lu Auto_increment:lu Create_time:t!
@@ -199,7 +199,7 @@ SHOWS: Final[dict[str, str]] = {
 }
 """The columns of the SHOW statements whose result is always empty on a relay."""
 
-NAMED_AS_ASKED: Final = frozenset(
+TABLES_USING_QUERY_SPELLING: Final = frozenset(
     {
         "collations",
         "column_privileges",
@@ -216,7 +216,7 @@ NAMED_AS_ASKED: Final = frozenset(
 """In these tables a column's name is spelled as in the query. The other tables of
 information_schema keep their own spelling, in upper case."""
 
-_TYPES: Final = {
+_COLUMN_TYPES_BY_LETTER: Final = {
     "i": ColumnType.LONG,
     "l": ColumnType.LONGLONG,
     "v": ColumnType.VAR_STRING,
@@ -229,20 +229,20 @@ _TYPES: Final = {
     "n": ColumnType.NULL,
     "g": ColumnType.ENUM,
 }
-_COLUMN: Final = re.compile(r"(\S+):([a-z])(\d*)(u?)(!?)")
+_COLUMN_SPEC_PATTERN: Final = re.compile(r"(\S+):([a-z])(\d*)(u?)(!?)")
 _LONG_TEXT_BYTES: Final = 262140
 
 
 @lru_cache(maxsize=128)
-def columns_of(description: str) -> tuple[Column, ...]:
+def parse_column_specs(description: str) -> tuple[Column, ...]:
     """Parse a description in this module's NAME:TYPE notation into columns."""
     return tuple(
         Column(
             name=name.replace("~", " "),
-            type=_TYPES[kind],
+            type=_COLUMN_TYPES_BY_LETTER[kind],
             length=int(length or _LONG_TEXT_BYTES),
             flags=(ColumnFlag.UNSIGNED if unsigned else ColumnFlag(0))
             | (ColumnFlag.NOT_NULL if never_null else ColumnFlag(0)),
         )
-        for name, kind, length, unsigned, never_null in _COLUMN.findall(description)
+        for name, kind, length, unsigned, never_null in _COLUMN_SPEC_PATTERN.findall(description)
     )

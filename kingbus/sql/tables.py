@@ -6,21 +6,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.accounts.users import PROCESS, allows
+from kingbus.accounts.users import PROCESS, has_any_right
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.mysql.errors import MySQLError, holds_no_tables, not_supported
+from kingbus.mysql.errors import MySQLError, not_supported_error, relay_has_no_tables_error
 from kingbus.mysql.resultset import Column, Value
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.sql import server_lists
 from kingbus.sql.server_lists import INFORMATION_SCHEMA
 from kingbus.sql.session import DATABASES, Connections, Session
-from kingbus.sql.source_list import PLUGIN, group_members
+from kingbus.sql.source_list import PLUGIN, build_group_member_rows
 from kingbus.sql.status_values import status_values
 from kingbus.sql.syntax_tree import Select
 from kingbus.sql.table_columns import INFORMATION_SCHEMA as INFORMATION_TABLES
-from kingbus.sql.table_columns import NAMED_AS_ASKED, columns_of
 from kingbus.sql.table_columns import PERFORMANCE_SCHEMA as PERFORMANCE_TABLES
-from kingbus.sql.user_table import USER_TABLE, privilege_rows, user_rows
+from kingbus.sql.table_columns import TABLES_USING_QUERY_SPELLING, parse_column_specs
+from kingbus.sql.user_table import USER_TABLE_COLUMN_SPEC, privilege_rows, user_rows
 
 PERFORMANCE_SCHEMA: Final = "performance_schema"
 MYSQL: Final = "mysql"
@@ -61,7 +61,7 @@ def status_rows(session: Session, connections: Connections) -> Rows:
 
 def process_rows(session: Session, connections: Connections) -> Rows:
     """Return a process list row for each connection that the session's user may see."""
-    everybody = allows(session.rights, PROCESS)
+    everybody = has_any_right(session.rights, PROCESS)
     return [
         [
             process.thread_id,
@@ -78,14 +78,14 @@ def process_rows(session: Session, connections: Connections) -> Rows:
     ]
 
 
-def _schemata(session: Session, _connections: Connections) -> Rows:
+def _generate_schemata_rows(session: Session, _connections: Connections) -> Rows:
     variables = session.system_variables
     character_set = variables.get("character_set_server")
     collation = variables.get("collation_server")
     return [["def", INFORMATION_SCHEMA, character_set, collation, None, "NO"]]
 
 
-def _plugins(session: Session, _connections: Connections) -> Rows:
+def _generate_plugin_rows(session: Session, _connections: Connections) -> Rows:
     license_name = str(session.system_variables.get("license"))
     found = server_lists.plugins(semi_sync=session.offers_semi_sync, license_name=license_name)
     plugins = list(found.rows)
@@ -109,54 +109,56 @@ def _plugins(session: Session, _connections: Connections) -> Rows:
     ]
 
 
-def _group_members(session: Session, _connections: Connections) -> Rows:
+def _generate_group_member_rows(session: Session, _connections: Connections) -> Rows:
     properties, nodes = session.properties, session.source_nodes()
     if not nodes:
         return ()
     session.keeps_list = True
-    chosen = properties.node_for(session.replica)
-    return group_members(nodes, properties.server_uuid, properties.version, chosen=chosen)
+    chosen = properties.preferred_node_for_replica(session.replica)
+    return build_group_member_rows(nodes, properties.server_uuid, properties.version, chosen=chosen)
 
 
-def _collations(_session: Session, _connections: Connections) -> Rows:
+def _generate_collation_rows(_session: Session, _connections: Connections) -> Rows:
     return server_lists.collations().rows
 
 
-def _character_sets(_session: Session, _connections: Connections) -> Rows:
+def _generate_character_set_rows(_session: Session, _connections: Connections) -> Rows:
     rows = server_lists.character_sets().rows
     return [[name, collation, description, size] for name, description, collation, size in rows]
 
 
-def _applicability(_session: Session, _connections: Connections) -> Rows:
+def _collation_charset_rows(_session: Session, _connections: Connections) -> Rows:
     return [row[:2] for row in server_lists.collations().rows]
 
 
-_ROWS: Final[dict[tuple[str, str], Callable[[Session, Connections], Rows]]] = {
-    (INFORMATION_SCHEMA, "schemata"): _schemata,
-    (INFORMATION_SCHEMA, "plugins"): _plugins,
+_ROW_GENERATORS_BY_TABLE: Final[dict[tuple[str, str], Callable[[Session, Connections], Rows]]] = {
+    (INFORMATION_SCHEMA, "schemata"): _generate_schemata_rows,
+    (INFORMATION_SCHEMA, "plugins"): _generate_plugin_rows,
     (INFORMATION_SCHEMA, "processlist"): process_rows,
-    (INFORMATION_SCHEMA, "collations"): _collations,
-    (INFORMATION_SCHEMA, "character_sets"): _character_sets,
-    (INFORMATION_SCHEMA, "collation_character_set_applicability"): _applicability,
+    (INFORMATION_SCHEMA, "collations"): _generate_collation_rows,
+    (INFORMATION_SCHEMA, "character_sets"): _generate_character_set_rows,
+    (INFORMATION_SCHEMA, "collation_character_set_applicability"): _collation_charset_rows,
     (INFORMATION_SCHEMA, "user_privileges"): lambda session, _: privilege_rows(session),
     (PERFORMANCE_SCHEMA, "global_variables"): lambda session, _: variable_rows(session, "global"),
-    (PERFORMANCE_SCHEMA, "replication_group_members"): _group_members,
+    (PERFORMANCE_SCHEMA, "replication_group_members"): _generate_group_member_rows,
     (PERFORMANCE_SCHEMA, "session_variables"): lambda session, _: variable_rows(session, ""),
     (PERFORMANCE_SCHEMA, "global_status"): status_rows,
     (PERFORMANCE_SCHEMA, "session_status"): status_rows,
     (PERFORMANCE_SCHEMA, "processlist"): lambda session, connections: [
         [*row, "PRIMARY"] for row in process_rows(session, connections)
     ],
-    (MYSQL, "user"): lambda session, _: user_rows(session, columns_of(USER_TABLE)),
+    (MYSQL, "user"): lambda session, _: user_rows(
+        session, parse_column_specs(USER_TABLE_COLUMN_SPEC)
+    ),
 }
 """The function that generates the rows of each system table. Tables that are not listed here are
 empty.
 """
 
-_DESCRIPTIONS: Final = {
+_COLUMN_SPECS_BY_SCHEMA: Final = {
     INFORMATION_SCHEMA: INFORMATION_TABLES,
     PERFORMANCE_SCHEMA: PERFORMANCE_TABLES,
-    MYSQL: {"user": USER_TABLE},
+    MYSQL: {"user": USER_TABLE_COLUMN_SPEC},
 }
 
 _MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
@@ -179,20 +181,20 @@ def check_tables(query: Select) -> None:
             continue
         elif not any(
             table.name.lower() in names and table.database.lower() in {"", schema}
-            for schema, names in _DESCRIPTIONS.items()
+            for schema, names in _COLUMN_SPECS_BY_SCHEMA.items()
         ):
-            raise holds_no_tables(f"SELECT from {table.name}")
+            raise relay_has_no_tables_error(f"SELECT from {table.name}")
     for other, _ in query.union:
         check_tables(other)
 
 
-def _has_old_tables(session: Session) -> bool:
-    return session.properties.flavor == MARIADB or version_of(
+def _uses_pre_8_system_tables(session: Session) -> bool:
+    return session.properties.flavor == MARIADB or parse_server_version(
         session.properties.version
     ).is_mysql_before(8)
 
 
-def generated_table(
+def generate_system_table(
     database: str, name: str, session: Session, connections: Connections
 ) -> GeneratedTable:
     """Generate the system table with this name.
@@ -205,27 +207,27 @@ def generated_table(
     if (
         schema == INFORMATION_SCHEMA
         and table in _MOVED_TO_PERFORMANCE_SCHEMA
-        and _has_old_tables(session)
+        and _uses_pre_8_system_tables(session)
     ):
-        moved = generated_table(PERFORMANCE_SCHEMA, table, session, connections)
+        moved = generate_system_table(PERFORMANCE_SCHEMA, table, session, connections)
         named = [[str(variable).upper(), value] for variable, value in moved.rows]
         return GeneratedTable(moved.columns, named)
-    description = _DESCRIPTIONS.get(schema, {}).get(table)
+    description = _COLUMN_SPECS_BY_SCHEMA.get(schema, {}).get(table)
     if description is None:
         # Backup programs such as mysqldump read this table, so tell them that a relay has no
         # tables.
         if (schema, table) == (INFORMATION_SCHEMA, "files"):
-            raise holds_no_tables(f"SELECT from {schema}.{table}")
+            raise relay_has_no_tables_error(f"SELECT from {schema}.{table}")
         if schema == INFORMATION_SCHEMA and table in _MOVED_TO_PERFORMANCE_SCHEMA:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")
         if schema in DATABASES:
-            raise not_supported(f"SELECT from {schema}.{table}")
-        raise holds_no_tables(f"SELECT from {name}")
+            raise not_supported_error(f"SELECT from {schema}.{table}")
+        raise relay_has_no_tables_error(f"SELECT from {name}")
     if schema == INFORMATION_SCHEMA and table in {"schemata", "tables"}:
-        session.check_listing(f"SELECT from {schema}.{table}")
-    rows = _ROWS.get((schema, table))
+        session.refuse_listing_for_connector(f"SELECT from {schema}.{table}")
+    rows = _ROW_GENERATORS_BY_TABLE.get((schema, table))
     return GeneratedTable(
-        columns_of(description),
+        parse_column_specs(description),
         () if rows is None else rows(session, connections),
-        keeps_names=schema == INFORMATION_SCHEMA and table not in NAMED_AS_ASKED,
+        keeps_names=schema == INFORMATION_SCHEMA and table not in TABLES_USING_QUERY_SPELLING,
     )

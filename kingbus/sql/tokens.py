@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, syntax_error, too_much_work
+from kingbus.mysql.errors import MySQLError, syntax_error, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
 
 STATEMENT_CHARS_MAX: Final = 4 << 20
@@ -21,7 +21,7 @@ would block the event loop.
 TOKENS_MAX: Final = 4096
 """The maximum number of tokens in a statement. Connector/J's longest statement has about 200."""
 
-PIECES_MAX: Final = 4 * TOKENS_MAX
+TOKENS_AND_SPACES_MAX: Final = 4 * TOKENS_MAX
 """The limit for the total number of tokens, spaces and comments in a statement."""
 
 ESCAPES_MAX: Final = 16_384
@@ -63,7 +63,7 @@ class Token:
 
 
 # Possessive quantifiers prevent backtracking.
-_TOKEN = re.compile(
+_TOKEN_PATTERN = re.compile(
     r"""
     (?P<space> \s++ | \#[^\n]*+ | --(?=[\s]|\Z)[^\n]*+ | /\*(?!!|M!).*?\*/ )
   | (?P<unclosed> /\*(?!!|M!) )
@@ -81,8 +81,8 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
 
-_ESCAPES = {"0": "\0", "n": "\n", "r": "\r", "t": "\t", "b": "\b", "Z": "\x1a"}
-_ESCAPE = {quote: re.compile(rf"\\(.)|{quote * 2}", re.DOTALL) for quote in "'\""}
+_ESCAPED_CHARACTERS = {"0": "\0", "n": "\n", "r": "\r", "t": "\t", "b": "\b", "Z": "\x1a"}
+_ESCAPE_PATTERN_BY_QUOTE = {quote: re.compile(rf"\\(.)|{quote * 2}", re.DOTALL) for quote in "'\""}
 
 
 def _unescape(match: re.Match[str]) -> str:
@@ -92,10 +92,10 @@ def _unescape(match: re.Match[str]) -> str:
     if letter in "%_":
         # Keep the backslash before % and _, because LIKE interprets these escapes.
         return "\\" + letter
-    return _ESCAPES.get(letter, letter)
+    return _ESCAPED_CHARACTERS.get(letter, letter)
 
 
-def string_value(text: str) -> str:
+def unquote_string_literal(text: str) -> str:
     """Remove the quotes and escapes from a string literal. Raises error 3170 if it has too many
     escapes.
     """
@@ -104,11 +104,11 @@ def string_value(text: str) -> str:
     if not escapes:
         return inner
     if escapes > 2 * ESCAPES_MAX:
-        raise too_much_work("escapes in a string", ESCAPES_MAX)
-    return _ESCAPE[quote].sub(_unescape, inner)
+        raise work_limit_exceeded_error("escapes in a string", ESCAPES_MAX)
+    return _ESCAPE_PATTERN_BY_QUOTE[quote].sub(_unescape, inner)
 
 
-def _plain_string(sql: str, start: int) -> int:
+def _find_unescaped_string_end(sql: str, start: int) -> int:
     """Return the end offset of the quoted string at `start` if it has no escapes, and 0 for any
     other token.
 
@@ -123,7 +123,7 @@ def _plain_string(sql: str, start: int) -> int:
     return end + 1
 
 
-def number_value(text: str) -> Value:
+def parse_integer_token(text: str) -> Value:
     """Convert a numeric token to an int. Return the text unchanged if it is not an integer, or is
     longer than MySQL's longest integer.
     """
@@ -132,24 +132,24 @@ def number_value(text: str) -> Value:
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else text
 
 
-def tokens_of(sql: str) -> list[Token]:
+def tokenize_sql(sql: str) -> list[Token]:
     """Split a statement into tokens, ending with an END token. Raises error 1064 for invalid text,
     and 3170 if the statement is too long.
     """
     if len(sql) > STATEMENT_CHARS_MAX:
-        raise too_much_work("characters in a statement", STATEMENT_CHARS_MAX)
+        raise work_limit_exceeded_error("characters in a statement", STATEMENT_CHARS_MAX)
     tokens: list[Token] = []
     position, in_version, pieces = 0, False, 0
     while position < len(sql):
         pieces += 1
-        if pieces > PIECES_MAX or len(tokens) > TOKENS_MAX:
-            raise too_much_work("words in a statement", TOKENS_MAX)
+        if pieces > TOKENS_AND_SPACES_MAX or len(tokens) > TOKENS_MAX:
+            raise work_limit_exceeded_error("words in a statement", TOKENS_MAX)
         start = position
-        if end := _plain_string(sql, start):
+        if end := _find_unescaped_string_end(sql, start):
             tokens.append(Token(Kind.STRING, sql[start:end], start, end))
             position = end
             continue
-        match = _TOKEN.match(sql, start)
+        match = _TOKEN_PATTERN.match(sql, start)
         group = match.lastgroup if match is not None else None
         if match is None or group == "unclosed" or (group == "version_end" and not in_version):
             raise syntax_error_near(sql, start)
@@ -159,12 +159,12 @@ def tokens_of(sql: str) -> list[Token]:
         if group in {"version", "version_end"}:
             in_version = group == "version"
             continue
-        tokens.append(_token(match, start))
+        tokens.append(_token_from_match(match, start))
     tokens.append(Token(Kind.END, "", len(sql), len(sql)))
     return tokens
 
 
-def _token(match: re.Match[str], start: int) -> Token:
+def _token_from_match(match: re.Match[str], start: int) -> Token:
     end = match.end()
     if (name := match["system"] or match["system_quoted"]) is not None:
         scope = (match["scope"] or "").lower()
@@ -198,7 +198,7 @@ class TokenReader:
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
-        self.tokens = tokens_of(sql)
+        self.tokens = tokenize_sql(sql)
         self.index = 0
         self.depth = 0
         """The current nesting depth of expressions and subqueries, which the parser maintains."""
@@ -267,7 +267,7 @@ class TokenReader:
 
     def integer(self) -> int:
         """Consume and return an integer, or raise a syntax error."""
-        value = number_value(self.next.text) if self.next.kind is Kind.NUMBER else None
+        value = parse_integer_token(self.next.text) if self.next.kind is Kind.NUMBER else None
         if not isinstance(value, int):
             raise self.error()
         self.take()
@@ -279,7 +279,7 @@ class TokenReader:
         """
         token = self.next
         if token.kind is Kind.STRING:
-            return string_value(self.take().text)
+            return unquote_string_literal(self.take().text)
         if token.kind in {Kind.WORD, Kind.QUOTED}:
             return self.take().text
         raise self.error()

@@ -5,13 +5,19 @@ USER. The output has MySQL's format, but omits stored passwords.
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from kingbus.accounts.users import ADMIN, DYNAMIC, ServerUser, allows, privileges_of
-from kingbus.mysql.errors import no_such_grant, select_denied, user_operation_failed
+from kingbus.accounts.users import (
+    ADMIN,
+    DYNAMIC_PRIVILEGES,
+    ServerUser,
+    has_any_right,
+    privileges_from_rights,
+)
+from kingbus.mysql.errors import no_such_grant, select_denied_error, user_operation_failed
 from kingbus.mysql.resultset import Column, ResultSet, Value
 from kingbus.sql.administration import require
 from kingbus.sql.session import Session
 
-USER_TABLE: Final = """
+USER_TABLE_COLUMN_SPEC: Final = """
     Host:e1020! User:e128! Select_priv:e4! Insert_priv:e4! Update_priv:e4! Delete_priv:e4!
     Create_priv:e4! Drop_priv:e4! Reload_priv:e4! Shutdown_priv:e4! Process_priv:e4! File_priv:e4!
     Grant_priv:e4! References_priv:e4! Index_priv:e4! Alter_priv:e4! Show_db_priv:e4!
@@ -26,15 +32,15 @@ USER_TABLE: Final = """
 """
 """The columns of mysql.user in MySQL 8 and 9, in the notation of `table_columns`."""
 
-_PRIVILEGES: Final = {
+_PRIVILEGES_BY_COLUMN: Final = {
     "Process_priv": "PROCESS",
     "Super_priv": "SUPER",
     "Repl_slave_priv": "REPLICATION SLAVE",
     "Repl_client_priv": "REPLICATION CLIENT",
     "Create_user_priv": "CREATE USER",
 }
-_PLUGIN: Final = "caching_sha2_password"
-_DEFAULTS: Final = (
+_DEFAULT_AUTH_PLUGIN: Final = "caching_sha2_password"
+_DEFAULT_ACCOUNT_OPTIONS: Final = (
     "PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK PASSWORD HISTORY DEFAULT "
     "PASSWORD REUSE INTERVAL DEFAULT PASSWORD REQUIRE CURRENT DEFAULT"
 )
@@ -42,7 +48,7 @@ _DEFAULTS: Final = (
 
 def visible_users(session: Session) -> Sequence[ServerUser]:
     """Return the users that the session's user may see. Only an administrator sees any."""
-    if not allows(session.rights, ADMIN):
+    if not has_any_right(session.rights, ADMIN):
         return []
     users = session.properties.administration.users()
     return [user for user in users if session.bound_to in {0, user.channel}]
@@ -52,13 +58,13 @@ def user_rows(session: Session, columns: Sequence[Column]) -> list[list[Value]]:
     """Return the rows of mysql.user. Raises error 1142 unless the session's user may administer
     users.
     """
-    if not allows(session.rights, ADMIN):
-        raise select_denied(session.user, session.host, "user")
-    return [_row(user, columns) for user in visible_users(session)]
+    if not has_any_right(session.rights, ADMIN):
+        raise select_denied_error(session.user, session.host, "user")
+    return [_build_user_row(user, columns) for user in visible_users(session)]
 
 
-def _row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
-    granted = privileges_of(user.rights)
+def _build_user_row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
+    granted = privileges_from_rights(user.rights)
     known: dict[str, Value] = {
         "Host": user.host.text,
         "User": user.name,
@@ -66,14 +72,14 @@ def _row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
         "ssl_cipher": user.require.cipher,
         "x509_issuer": user.require.issuer,
         "x509_subject": user.require.subject,
-        "plugin": _PLUGIN,
+        "plugin": _DEFAULT_AUTH_PLUGIN,
         "authentication_string": "<secret>",
         "password_expired": "N",
         "account_locked": "N",
     }
     for column in columns:
         if column.name.endswith("_priv"):
-            known[column.name] = "Y" if _PRIVILEGES.get(column.name) in granted else "N"
+            known[column.name] = "Y" if _PRIVILEGES_BY_COLUMN.get(column.name) in granted else "N"
         elif column.name.startswith("max_"):
             known[column.name] = 0
     return [known.get(column.name) for column in columns]
@@ -93,7 +99,7 @@ def privilege_rows(session: Session) -> list[list[Value]]:
     return [
         [account, "def", name, "NO"]
         for account, rights in seen or own
-        for name in privileges_of(rights)
+        for name in privileges_from_rights(rights)
     ]
 
 
@@ -102,11 +108,11 @@ def quoted_account(name: str, host: str) -> str:
     return f"'{name}'@'{host}'"
 
 
-def _account(name: str, host: str) -> str:
+def _format_backquoted_account(name: str, host: str) -> str:
     return "@".join("`" + part.replace("`", "``") + "`" for part in (name, host))
 
 
-def _find(session: Session, name: str, host: str) -> ServerUser | None:
+def _find_visible_user(session: Session, name: str, host: str) -> ServerUser | None:
     return next(
         (user for user in visible_users(session) if (user.name, user.host.text) == (name, host)),
         None,
@@ -122,18 +128,18 @@ def grants(session: Session, name: str | None, host: str) -> ResultSet:
     else:
         assert name is not None
         require(ADMIN, session, "CREATE USER")
-        user = _find(session, name, host)
+        user = _find_visible_user(session, name, host)
         if user is None:
             raise no_such_grant(name, host)
         rights = user.rights
-    account, names = _account(name, host), privileges_of(rights)
-    usual = ", ".join(each for each in names if each not in DYNAMIC) or "USAGE"
-    dynamic = ",".join(each for each in names if each in DYNAMIC)
+    account, names = _format_backquoted_account(name, host), privileges_from_rights(rights)
+    usual = ", ".join(each for each in names if each not in DYNAMIC_PRIVILEGES) or "USAGE"
+    dynamic = ",".join(each for each in names if each in DYNAMIC_PRIVILEGES)
     rows = [[f"GRANT {each} ON *.* TO {account}"] for each in (usual, dynamic) if each]
     return ResultSet(columns=[Column(name=f"Grants for {name}@{host}")], rows=rows)
 
 
-def create_user(session: Session, name: str | None, host: str) -> ResultSet:
+def show_create_user_result(session: Session, name: str | None, host: str) -> ResultSet:
     """Answer SHOW CREATE USER. Raises error 1227 without the right to see another account, and 1396
     if the account does not exist.
     """
@@ -142,12 +148,13 @@ def create_user(session: Session, name: str | None, host: str) -> ResultSet:
     else:
         assert name is not None
         require(ADMIN, session, "CREATE USER")
-        user = _find(session, name, host)
+        user = _find_visible_user(session, name, host)
         if user is None:
             raise user_operation_failed("SHOW CREATE USER", quoted_account(name, host))
         requirement = user.require
     statement = (
-        f"CREATE USER {_account(name, host)} IDENTIFIED WITH '{_PLUGIN}' AS <secret> "
-        f"REQUIRE {requirement} {_DEFAULTS}"
+        f"CREATE USER {_format_backquoted_account(name, host)} "
+        f"IDENTIFIED WITH '{_DEFAULT_AUTH_PLUGIN}' AS <secret> "
+        f"REQUIRE {requirement} {_DEFAULT_ACCOUNT_OPTIONS}"
     )
     return ResultSet(columns=[Column(name=f"CREATE USER for {name}@{host}")], rows=[[statement]])

@@ -10,17 +10,17 @@ from typing import Literal
 
 from kingbus.mysql.commands import GTID_SERVERS_MAX
 from kingbus.mysql.errors import TooManyServersError, illegal_user_variable
-from kingbus.mysql.memory import Share, text_size, value_size
+from kingbus.mysql.memory import Share, text_memory_size, value_memory_size
 from kingbus.mysql.resultset import Value
 
-_CANONICAL = {
+_NEW_NAMES_BY_OLD_NAME = {
     "slave_uuid": "replica_uuid",
     "master_heartbeat_period": "source_heartbeat_period",
     "master_binlog_checksum": "source_binlog_checksum",
     "rpl_semi_sync_slave": "rpl_semi_sync_replica",
 }
 
-VARIABLES_MAX = 256
+USER_VARIABLES_MAX = 256
 """The maximum number of user variables per connection. Clients set about five, and connection pools
 a few dozen.
 """
@@ -35,7 +35,7 @@ VALUE_BYTES_MAX = 1 << 20
 GTID position.
 """
 
-ALL_BYTES_MAX = 4 << 20
+VARIABLES_TOTAL_BYTES_MAX = 4 << 20
 """The limit for the total size of one connection's variables, so that a thousand connections cannot
 fill the memory.
 """
@@ -67,26 +67,28 @@ class UserVariables:
         # every row would bypass the statement's work limit.
         if len(name) > NAME_CHARS_MAX:
             return None
-        return self._values.get(_key(name))
+        return self._values.get(_normalize_variable_name(name))
 
     def set(self, name: str, value: Value) -> None:
         """Set one variable. Raises error 3061, TooManyVariablesError and MemoryExceededError."""
         if len(name) > NAME_CHARS_MAX:
             raise illegal_user_variable(name)
-        key = _key(name)
-        if value_size(value) > VALUE_BYTES_MAX:
+        key = _normalize_variable_name(name)
+        if value_memory_size(value) > VALUE_BYTES_MAX:
             raise TooManyVariablesError(f"the value of @{name} is too long")
-        if key not in self._values and len(self._values) >= VARIABLES_MAX:
-            raise TooManyVariablesError(f"more than {VARIABLES_MAX} user variables")
+        if key not in self._values and len(self._values) >= USER_VARIABLES_MAX:
+            raise TooManyVariablesError(f"more than {USER_VARIABLES_MAX} user variables")
         size = (
             self._share.held
             - self._name_bytes
-            - value_size(self._values.get(key))
-            + value_size(value)
+            - value_memory_size(self._values.get(key))
+            + value_memory_size(value)
         )
-        if size > ALL_BYTES_MAX:
-            raise TooManyVariablesError(f"more than {ALL_BYTES_MAX} bytes in user variables")
-        name_bytes = self._name_bytes + (0 if key in self._values else text_size(key))
+        if size > VARIABLES_TOTAL_BYTES_MAX:
+            raise TooManyVariablesError(
+                f"more than {VARIABLES_TOTAL_BYTES_MAX} bytes in user variables"
+            )
+        name_bytes = self._name_bytes + (0 if key in self._values else text_memory_size(key))
         self._share.hold(size + name_bytes)
         self._name_bytes = name_bytes
         self._values[key] = value
@@ -134,7 +136,7 @@ class UserVariables:
         return str(self.get("rpl_semi_sync_replica") or "0").strip() not in {"0", ""}
 
     @property
-    def speaks_mariadb(self) -> bool:
+    def uses_mariadb_dump_flags(self) -> bool:
         """Whether the client uses MariaDB's meaning of the dump flags.
 
         pymysqlreplication sets the capability for every server, except with a MySQL GTID dump, and
@@ -158,7 +160,7 @@ class UserVariables:
 
         Raises error 1236 for a position in too many domains.
         """
-        return self._position("slave_connect_state")
+        return self._read_gtid_position_variable("slave_connect_state")
 
     @property
     def mariadb_until(self) -> str | None:
@@ -166,15 +168,15 @@ class UserVariables:
 
         Raises error 1236 for a position in too many domains.
         """
-        return self._position("slave_until_gtid")
+        return self._read_gtid_position_variable("slave_until_gtid")
 
-    def _position(self, name: str) -> str | None:
+    def _read_gtid_position_variable(self, name: str) -> str | None:
         value = self.get(name)
         if str(value).count(",") >= GTID_SERVERS_MAX:
             raise TooManyServersError(GTID_SERVERS_MAX)
         return None if value is None else str(value)
 
 
-def _key(name: str) -> str:
+def _normalize_variable_name(name: str) -> str:
     lowered = name.lower()
-    return _CANONICAL.get(lowered, lowered)
+    return _NEW_NAMES_BY_OLD_NAME.get(lowered, lowered)

@@ -15,6 +15,6 @@ def account_key(name: str, host: str = ANY_HOST) -> str:
     return name if host in {"", ANY_HOST} else f"{name}\0{host}"
 
 
-def key_of(user: User) -> str:
+def get_user_account_key(user: User) -> str:
     """Return the `account_key` of a stored user."""
     return account_key(user.name, user.host)

@@ -11,18 +11,18 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.state.instances import instances_of
-from kingbus.state.promotion import open_promotion
-from kingbus.texts import shell_word
+from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.texts import quote_shell_word
 
-APPROVED_MAX: Final = 256
+APPROVED_ADDRESSES_MAX: Final = 256
 """The maximum number of addresses at which an administrator has allowed guards (the automatic
 failover processes) to log in. Beyond it, the oldest addresses that belong to no recorded database
 server are dropped.
 """
 
 
-def approve_command(address: str) -> str:
-    return f"kingbus instance set {shell_word(address)} --approve"
+def format_approve_command(address: str) -> str:
+    return f"kingbus instance set {quote_shell_word(address)} --approve"
 
 
 def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
@@ -31,7 +31,7 @@ def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> lis
     """
     if choice.HasField("approved"):
         return list(choice.approved.addresses)
-    return _recorded_addresses(choice, config)
+    return _list_recorded_addresses(choice, config)
 
 
 def change_approvals(
@@ -51,16 +51,18 @@ def change_approvals(
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]
     if after == before and not stores_list:
         return
-    in_use = {*_recorded_addresses(choice, config), *add}
-    surplus = [each for each in after if each not in in_use][: max(0, len(after) - APPROVED_MAX)]
+    in_use = {*_list_recorded_addresses(choice, config), *add}
+    surplus = [each for each in after if each not in in_use][
+        : max(0, len(after) - APPROVED_ADDRESSES_MAX)
+    ]
     choice.approved.SetInParent()
     choice.approved.addresses[:] = [each for each in after if each not in surplus]
 
 
-def _recorded_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+def _list_recorded_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
     found = [each.address for each in instances_of(choice, config)]
     found += [each.address for each in choice.retired]
-    if (promotion := open_promotion(choice)) is not None:
+    if (promotion := get_unfinished_promotion(choice)) is not None:
         for each in (promotion, promotion.unfinished):
             found += [each.candidate, each.replaces, *(server.address for server in each.fenced)]
     return list(dict.fromkeys(filter(None, found)))

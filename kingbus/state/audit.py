@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from kingbus.pb.command_pb2 import AuditLines
-from kingbus.state.last_lines import Limits, append_within_limits, is_too_long
+from kingbus.state.last_lines import LineSizeLimits, append_within_limits, has_oversized_line
 
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 AUDIT_VERSION: Final = 6
 """The first format version whose commands and stored records can contain audit lines."""
 LINES_MAX: Final = 1000
-LINE_BYTES_MAX: Final = 8 << 10
+AUDIT_LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10
 
 
@@ -19,8 +19,10 @@ def apply_audit(state: "RelayContents", added: AuditLines) -> str:
     """Append lines to the audit log and drop the oldest. Returns why the command is ignored, or
     "".
     """
-    limits = Limits(lines_max=LINES_MAX, line_bytes_max=LINE_BYTES_MAX, bytes_max=BYTES_MAX)
-    if is_too_long(added.lines, limits):
-        return f"an audit line is longer than {LINE_BYTES_MAX} bytes"
+    limits = LineSizeLimits(
+        lines_max=LINES_MAX, line_bytes_max=AUDIT_LINE_BYTES_MAX, bytes_max=BYTES_MAX
+    )
+    if has_oversized_line(added.lines, limits):
+        return f"an audit line is longer than {AUDIT_LINE_BYTES_MAX} bytes"
     state.audit = append_within_limits(state.audit, added.lines, state.index, limits)
     return ""

@@ -33,7 +33,7 @@ def cluster_authentication(
     )
 
 
-def to_announce(
+def build_auth_announcement(
     member_id: int,
     configured: Authentication,
     members: Mapping[int, MemberAttributes],
@@ -54,7 +54,9 @@ def to_announce(
     )
 
 
-def carry_over(announced: MemberAttributes, stored: MemberAttributes | None) -> None:
+def merge_stored_authentication(
+    announced: MemberAttributes, stored: MemberAttributes | None
+) -> None:
     """Merge a member's stored authentication requirement into its newly announced attributes.
 
     A member that is far behind after a snapshot may not know its own earlier announcement. A

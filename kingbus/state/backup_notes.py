@@ -2,7 +2,7 @@
 
 from kingbus.binlog.gtid import MalformedGtidSetError
 from kingbus.pb.command_pb2 import BackupNote
-from kingbus.state.backups import BACKUP_NAME, Backup, limit_reached
+from kingbus.state.backups import BACKUP_NAME_PATTERN, Backup, describe_backup_limit
 from kingbus.state.contents import RelayContents
 
 
@@ -19,9 +19,9 @@ def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
             changed[note.name] = Backup.of(note)
         except MalformedGtidSetError as error:
             return f"a malformed GTID set: {error}"
-        if not BACKUP_NAME.fullmatch(note.name):
+        if not BACKUP_NAME_PATTERN.fullmatch(note.name):
             return "an invalid name"
-        if reason := limit_reached(state.backups, note):
+        if reason := describe_backup_limit(state.backups, note):
             return reason
     if state.files:
         changed_note = BackupNote(name=note.name)

@@ -12,7 +12,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import BackupNote
 
-BACKUP_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
+BACKUP_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
 BACKUPS_MAX: Final = 1000
 BACKUPS_BYTES_MAX: Final = 4 << 20
 """The maximum total size of the GTID sets of all registered backups. The size is limited because
@@ -45,7 +45,7 @@ class Backup(NamedTuple):
         return position.contains(gtids) if position.last else self.gtids.contains(gtids)
 
 
-def limit_reached(backups: Mapping[str, Backup], note: BackupNote) -> str:
+def describe_backup_limit(backups: Mapping[str, Backup], note: BackupNote) -> str:
     """Check whether registering this backup would exceed the allowed number of backups or the total
     size of their GTID sets.
 

@@ -12,44 +12,44 @@ from typing import Final, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.gtid import format_gtid, is_tag
+from kingbus.binlog.gtid import format_gtid, is_valid_gtid_tag
 from kingbus.pb.command_pb2 import EventBatch, SourceSkip
-from kingbus.state.batch_rows import Run, gtids_of
-from kingbus.state.contents import FIRST_POSITION, RelayContents
+from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
+from kingbus.state.contents import FIRST_EVENT_POSITION, RelayContents
 
 FILE_NAME_LENGTH_MAX: Final = 512  # This limit is FN_REFLEN, MySQL's own maximum length of a path.
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
-PACKET_HEADER: Final = 4
+PACKET_HEADER_BYTES: Final = 4
 NUMPY_THRESHOLD: Final = 64
-Numbers: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
+Uint32Values: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
 # This limit is far above the size of any Raft log entry, and keeps sums of offsets from
 # overflowing.
 PACKETS_BYTES_MAX: Final = 1 << 30
 
 
-def fault_in_batch(
-    state: RelayContents, meta: EventBatch, runs: Sequence[Run], packet_bytes: int
+def find_batch_error(
+    state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange], packet_bytes: int
 ) -> str:
     """Validate a batch of binlog events before it is applied. Returns the first reason to ignore
     the batch, or "" if it is valid.
     """
     return (
-        _fault_in_session(state, meta)
-        or _fault_in_packets(meta, packet_bytes)
-        or _fault_in_order(state, meta)
-        or _fault_in_transactions(state, meta)
-        or fault_in_gtids(state, meta, runs)
+        _find_session_error(state, meta)
+        or _find_packet_offset_error(meta, packet_bytes)
+        or _find_binlog_order_error(state, meta)
+        or _find_transaction_error(state, meta)
+        or find_gtid_error(state, meta, runs)
     )
 
 
-def fault_in_skip(state: RelayContents, skip: SourceSkip) -> str:
+def find_source_skip_error(state: RelayContents, skip: SourceSkip) -> str:
     """Validate a command that records a range of binlog positions which the source did not send.
 
     Returns the first reason to ignore the command, or "" if it is valid.
     """
-    if reason := _fault_in_session(state, skip):
+    if reason := _find_session_error(state, skip):
         return reason
-    if not state.holds_epoch or state.files[-1].name != skip.file_name:
+    if not state.has_file_of_current_source or state.files[-1].name != skip.file_name:
         return f"file {skip.file_name} of epoch {skip.epoch} is not the open binlog file"
     if state.open_transaction is not None:
         return "a gap inside a transaction"
@@ -58,7 +58,7 @@ def fault_in_skip(state: RelayContents, skip: SourceSkip) -> str:
     return ""
 
 
-def _fault_in_session(state: RelayContents, meta: EventBatch | SourceSkip) -> str:
+def _find_session_error(state: RelayContents, meta: EventBatch | SourceSkip) -> str:
     if meta.channel != state.channel:
         return f"channel {meta.channel} is not served"
     if not state.session or meta.session != state.session:
@@ -70,19 +70,19 @@ def _fault_in_session(state: RelayContents, meta: EventBatch | SourceSkip) -> st
     return ""
 
 
-def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
+def _find_packet_offset_error(meta: EventBatch, packet_bytes: int) -> str:
     """Return what is inconsistent about the batch's packet offsets and binlog positions, or ""."""
     if len(meta.packet_offsets) % 4 or not meta.packet_offsets:
         return "a batch without whole packet offsets"
-    offsets = _numbers(meta.packet_offsets)
+    offsets = _decode_uint32_array(meta.packet_offsets)
     highest = int(max(offsets) if isinstance(offsets, tuple) else offsets.max())
-    if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER:
+    if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER_BYTES:
         return f"packet offsets past the {packet_bytes} bytes of the entry"
-    if offsets[0] or not _is_increasing(offsets, PACKET_HEADER - 1):
+    if offsets[0] or not _is_increasing(offsets, PACKET_HEADER_BYTES - 1):
         return "packet offsets that are not in ascending order"
     if len(meta.transaction_packets) % 4:
         return "a batch without whole transaction offsets"
-    starts = _numbers(meta.transaction_packets)
+    starts = _decode_uint32_array(meta.transaction_packets)
     if len(starts) and (not _is_increasing(starts, 0) or starts[-1] >= len(offsets)):
         return "transactions that begin in packets which are not there"
     if meta.visible_packets > len(offsets):
@@ -96,7 +96,7 @@ def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
     return ""
 
 
-def _numbers(encoded: bytes) -> Numbers:
+def _decode_uint32_array(encoded: bytes) -> Uint32Values:
     """Decode little-endian u32 values, with numpy only if there are enough to outweigh its
     overhead.
     """
@@ -106,7 +106,7 @@ def _numbers(encoded: bytes) -> Numbers:
     )
 
 
-def _is_increasing(numbers: Numbers, more_than: int) -> bool:
+def _is_increasing(numbers: Uint32Values, more_than: int) -> bool:
     """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
@@ -114,7 +114,7 @@ def _is_increasing(numbers: Numbers, more_than: int) -> bool:
     return bool((numbers[:-1] + np.uint32(more_than) < numbers[1:]).all())
 
 
-def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
+def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
     """Return why the batch neither continues the open binlog file nor validly begins a new file, or
     "".
     """
@@ -123,11 +123,11 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
             return "a file begins while a transaction is open"
         if meta.begins_in_transaction or meta.begins_in_event:
             return "a file begins in the middle of a transaction or event"
-        if meta.start_position != FIRST_POSITION or meta.gap_before:
+        if meta.start_position != FIRST_EVENT_POSITION or meta.gap_before:
             return f"a file begins at {meta.start_position} with a gap of {meta.gap_before}"
         if not 0 < len(meta.file_name) <= FILE_NAME_LENGTH_MAX or "\0" in meta.file_name:
             return "a file with an impossible name"
-        if _was_name_used(state, meta.file_name):
+        if _was_binlog_name_used(state, meta.file_name):
             return f"file {meta.file_name} of epoch {state.epoch} was held already"
         if not meta.visible_packets:
             return "a file begins without a visible event"
@@ -139,14 +139,17 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
         return f"file {meta.file_name} of epoch {meta.epoch} is not the open binlog file"
     if meta.gap_before and (state.open_transaction is not None or state.ends_in_event):
         return "a gap inside a transaction"
-    if meta.start_position != state.open_end + meta.gap_before:
-        return f"position {meta.start_position} is not the end of the file, {state.open_end}"
+    if meta.start_position != state.next_batch_position + meta.gap_before:
+        return (
+            f"position {meta.start_position} is not the end "
+            f"of the file, {state.next_batch_position}"
+        )
     if meta.begins_in_event != state.ends_in_event:
         return "the batch does not continue the event that is open"
     return ""
 
 
-def _was_name_used(state: RelayContents, name: str) -> bool:
+def _was_binlog_name_used(state: RelayContents, name: str) -> bool:
     """Return whether a binlog file with this name was already received from the current source,
     even if it was purged since.
 
@@ -157,7 +160,7 @@ def _was_name_used(state: RelayContents, name: str) -> bool:
     return epoch in {names.get(name), names.get(f"e{epoch}-{name}")}
 
 
-def _fault_in_transactions(state: RelayContents, meta: EventBatch) -> str:
+def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
     """Return how the batch's transaction boundaries contradict each other or the relay state, or
     "".
     """
@@ -186,7 +189,7 @@ def _fault_in_transactions(state: RelayContents, meta: EventBatch) -> str:
     return ""
 
 
-def fault_in_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> str:
+def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange]) -> str:
     """Return why the batch's GTIDs are invalid, or "". No transaction may be stored twice."""
     count = 0
     named = 0
@@ -197,7 +200,7 @@ def fault_in_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) 
             return "a server uuid is not of 16 bytes"
         if not 0 < first <= last <= GTID_NUMBER_MAX:
             return f"an impossible run of transactions, {first} to {last}"
-        if tag and (uuid, tag) not in reached and not is_tag(tag):
+        if tag and (uuid, tag) not in reached and not is_valid_gtid_tag(tag):
             return "a run of transactions with an impossible tag"
         if uuid and state.executed.overlaps_run(uuid, tag, first, last):
             return f"{format_gtid(uuid, tag, first)} or later is held already"
@@ -208,7 +211,7 @@ def fault_in_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) 
     if count != len(meta.transaction_packets) // 4:
         return f"{count} GTIDs for {len(meta.transaction_packets) // 4} transactions"
     # Ascending GTID numbers cannot repeat, so the costly set is rarely built.
-    if not rises and gtids_of(runs).count() != named:
+    if not rises and gtid_set_from_ranges(runs).count() != named:
         return "a transaction is in the batch twice"
     if state.open_transaction is not None and state.open_transaction.gtid.uuid:
         opened = state.open_transaction.gtid

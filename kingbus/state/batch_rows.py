@@ -10,13 +10,13 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow
 
-Run: TypeAlias = tuple[bytes, str, int, int]
+GtidRange: TypeAlias = tuple[bytes, str, int, int]
 """A range of consecutive GTIDs: server UUID, tag, first and last number. The UUID is empty for
 anonymous transactions.
 """
 
 
-def row_of(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
+def build_batch_row(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
     """Build the database row for a batch in the binlog file with the ordinal `file`."""
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
     packets = len(meta.packet_offsets) // 4
@@ -25,16 +25,16 @@ def row_of(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
         start_position=meta.start_position,
         end_position=meta.end_position,
         packets=packets,
-        gtids=gtids_of(runs).encode(),
+        gtids=gtid_set_from_ranges(runs).encode(),
         begins_in_transaction=meta.begins_in_transaction,
         begins_in_event=meta.begins_in_event,
         gap_before=meta.gap_before,
         bytes=packet_bytes,
-        first_transaction=_first_transaction(meta, packets),
+        first_transaction=_find_first_transaction_packet(meta, packets),
     )
 
 
-def gtids_of(runs: Iterable[Run]) -> GtidSet:
+def gtid_set_from_ranges(runs: Iterable[GtidRange]) -> GtidSet:
     gtids = GtidSet()
     for uuid, tag, first, last in runs:
         if uuid:
@@ -42,7 +42,7 @@ def gtids_of(runs: Iterable[Run]) -> GtidSet:
     return gtids
 
 
-def _first_transaction(meta: EventBatch, packets: int) -> int:
+def _find_first_transaction_packet(meta: EventBatch, packets: int) -> int:
     if not meta.transaction_packets:
         return packets
     return int.from_bytes(meta.transaction_packets[:4], "little")

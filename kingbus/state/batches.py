@@ -10,21 +10,21 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_order import fallen_after
+from kingbus.binlog.mariadb_order import update_out_of_order_domains
 from kingbus.pb.command_pb2 import EventBatch, GtidRun, SourceSkip
 from kingbus.pb.record_pb2 import BatchRow, FileRow, OpenTransaction
-from kingbus.state.batch_checks import fault_in_batch, fault_in_skip
+from kingbus.state.batch_checks import find_batch_error, find_source_skip_error
 from kingbus.state.batch_rows import (
-    Run,
+    GtidRange,
     add_sendfile_fields,
+    build_batch_row,
     clear_sendfile_fields,
-    gtids_of,
-    row_of,
+    gtid_set_from_ranges,
 )
 from kingbus.state.changes import Changes, VisibleEnd
-from kingbus.state.contents import RelayContents, copy_of
-from kingbus.state.purges import drop_files
-from kingbus.state.records import start_before
+from kingbus.state.contents import RelayContents, copy_protobuf_message
+from kingbus.state.purges import drop_oldest_binlog_files
+from kingbus.state.records import build_next_file_start
 
 UNREAD_BYTES_MIN: Final = 64 << 10
 """A batch of binlog events of at least this size gets extra metadata, so that it can be sent to a
@@ -35,17 +35,17 @@ small.
 
 def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet_bytes: int) -> str:
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
-    reason = fault_in_batch(state, meta, runs, packet_bytes)
+    reason = find_batch_error(state, meta, runs, packet_bytes)
     if reason:
         return reason
     if meta.HasField("file_start"):
-        changes.start = start_before(state, changes.index - 1)
+        changes.start = build_next_file_start(state, changes.index - 1)
     state.next_sequence += 1
     if meta.HasField("file_start"):
-        _start_file(state, changes, meta)
+        _start_binlog_file(state, changes, meta)
     elif meta.gap_before:
-        _note_gap(state, changes, meta.start_position)
-    row = row_of(meta, state.files[-1].ordinal, packet_bytes)
+        _record_skipped_range(state, changes, meta.start_position)
+    row = build_batch_row(meta, state.files[-1].ordinal, packet_bytes)
     if packet_bytes >= UNREAD_BYTES_MIN and meta.HasField("first_sequence"):
         add_sendfile_fields(row, meta)
     changes.batch_row = row
@@ -66,20 +66,20 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
     return ""
 
 
-def apply_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
+def apply_source_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
     """Advance the position that replicas may read past a range of the binlog that the source did
     not send.
 
     This is for a range that no events follow yet. Returns why the command is ignored, or "".
     """
-    if reason := fault_in_skip(state, skip):
+    if reason := find_source_skip_error(state, skip):
         return reason
     state.next_sequence += 1
-    _note_gap(state, changes, skip.end_position)
+    _record_skipped_range(state, changes, skip.end_position)
     return ""
 
 
-def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> None:
+def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch) -> None:
     ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
@@ -110,7 +110,7 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
         start=meta.file_start,
         missing_before=state.accepted_gap.encode() if state.gap_keeps_files else b"",
     )
-    pack_closed(state)
+    compress_closed_file_gtids(state)
     state.files.append(row)
     state.last_transaction = None
     state.mark = None
@@ -119,7 +119,7 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
     state.accepted_gap, state.gap_keeps_files = GtidSet(), False
 
 
-def pack_closed(state: RelayContents) -> None:
+def compress_closed_file_gtids(state: RelayContents) -> None:
     """Compress the GTID sets of the most recently closed binlog file, unless it is the oldest file.
 
     This happens when the next file starts, or earlier: see `Relays.do_postponed`.
@@ -137,10 +137,10 @@ def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
     stop a replica's stream at a gap.
     """
     changes.file_rows.clear()  # The previous file is dropped too, so write no row.
-    drop_files(state, changes, len(state.files) - 1)
+    drop_oldest_binlog_files(state, changes, len(state.files) - 1)
 
 
-def _note_gap(state: RelayContents, changes: Changes, end: int) -> None:
+def _record_skipped_range(state: RelayContents, changes: Changes, end: int) -> None:
     """Record that the source skipped the open file up to the position `end`, and move the visible
     end there.
 
@@ -157,12 +157,12 @@ def _note_gap(state: RelayContents, changes: Changes, end: int) -> None:
 
 
 def _record_transactions(
-    state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRow
+    state: RelayContents, meta: EventBatch, runs: list[GtidRange], row: BatchRow
 ) -> None:
     """Add the transactions that end in this batch to the executed GTID set, and track any open
     transaction.
     """
-    still_open: Run | None = None
+    still_open: GtidRange | None = None
     if runs and len(meta.transaction_packets) // 4 > meta.visible_transactions:
         uuid, tag, first, last = runs.pop()
         still_open = (uuid, tag, last, last)
@@ -177,7 +177,7 @@ def _record_transactions(
         if uuid:
             state.executed.add(uuid, tag, first, last)
     if state.fallen or meta.falls:
-        state.fallen = fallen_after(state.executed, state.fallen, runs)
+        state.fallen = update_out_of_order_domains(state.executed, state.fallen, runs)
     if runs and runs[-1][0]:
         uuid, tag, _, last = runs[-1]
         state.last_gtid_run = GtidRun(uuid=uuid, tag=tag, first=last, last=last)
@@ -189,7 +189,11 @@ def _record_transactions(
 
 
 def _new_open_transaction(
-    state: RelayContents, meta: EventBatch, row: BatchRow, gtid: Run, ended_here: Iterable[Run]
+    state: RelayContents,
+    meta: EventBatch,
+    row: BatchRow,
+    gtid: GtidRange,
+    ended_here: Iterable[GtidRange],
 ) -> OpenTransaction:
     uuid, tag, first, last = gtid
     begun = OpenTransaction(
@@ -206,7 +210,7 @@ def _new_open_transaction(
         begun.row.packets = meta.visible_packets
         begun.row.end_position = meta.visible_position
         begun.row.first_transaction = min(row.first_transaction, meta.visible_packets)
-        begun.row.gtids = gtids_of(ended_here).encode()
+        begun.row.gtids = gtid_set_from_ranges(ended_here).encode()
     return begun
 
 
@@ -219,7 +223,7 @@ def move_visible_end(state: RelayContents, index: int, meta: EventBatch) -> None
     row.first_time = row.first_time or meta.first_time
     row.last_time = meta.last_time or row.last_time
     if meta.HasField("last_transaction"):
-        state.last_transaction = copy_of(meta.last_transaction)
+        state.last_transaction = copy_protobuf_message(meta.last_transaction)
         state.last_event_time = meta.last_time or state.last_event_time
     state.visible = VisibleEnd(
         index=index,

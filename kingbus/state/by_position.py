@@ -14,8 +14,8 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 
-BY_POSITION: Final = "gtids_by_position"
-MODE_CHANGE_VERSION: Final = 9
+GTIDS_BY_POSITION_KEY: Final = "gtids_by_position"
+GTID_MODE_CHANGE_VERSION: Final = 9
 """The first command version in which a relay can change from replicating by binlog position to
 GTIDs. Earlier nodes would neither keep nor check the set of GTIDs that were received by position.
 """
@@ -27,7 +27,7 @@ def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
 
     The set is empty if the relay never changed its mode.
     """
-    return GtidSet.parse(inherited_settings(source).get(BY_POSITION, ""))
+    return GtidSet.parse(inherited_settings(source).get(GTIDS_BY_POSITION_KEY, ""))
 
 
 def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
@@ -36,9 +36,9 @@ def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
     The only such setting is the set of GTIDs that were received by binlog position, before the
     relay changed to GTID mode.
     """
-    if source is None or BY_POSITION not in source.variables:
+    if source is None or GTIDS_BY_POSITION_KEY not in source.variables:
         return {}
-    return {BY_POSITION: source.variables[BY_POSITION]}
+    return {GTIDS_BY_POSITION_KEY: source.variables[GTIDS_BY_POSITION_KEY]}
 
 
 def has_only_gtids(source: ReceiverSession | None) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import is_key, split_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_key, split_domain_server_key
 from kingbus.pb.command_pb2 import (
     ReceiverSession,
     RestoredServer,
@@ -18,27 +18,27 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.state.promotion import DONE, SWITCHED, after_change
+from kingbus.state.promotion import PROMOTION_DONE, PROMOTION_SWITCHED, update_for_new_source
 
-NAMED: Final = "named"
+REASON_NAMED_BY_OPERATOR: Final = "named"
 """The server became the source because an operator stored it as the first address."""
-FAILOVER: Final = "failover"
+REASON_FAILOVER: Final = "failover"
 """The server became the source because an operator failed over to it."""
-PROMOTED: Final = "promoted"
+REASON_PROMOTED: Final = "promoted"
 """The server became the source because it was promoted while the previous source was lost or
 read-only.
 """
-MOVED: Final = "moved"
+REASON_ADDRESS_MOVED: Final = "moved"
 """The server became the source because the source's address now leads to it."""
-PEER: Final = "peer"
+REASON_EQUIVALENT_PEER: Final = "peer"
 """The server replaced an equivalent source: a member of the same group, or another replica."""
 
-ABANDONED_MAX: Final = 12
+ABANDONED_TRANSACTIONS_MAX: Final = 12
 """The maximum number of remembered transactions that a source has lost and whose GTIDs it has used
 again. Checking each may cost a dump from a candidate.
 """
-RESTORED_MAX: Final = 32
-RETIRED_MAX: Final = 32
+RESTORED_SERVERS_MAX: Final = 32
+FORMER_SOURCES_MAX: Final = 32
 """The maximum number of former sources that are remembered. Older ones lack so many transactions
 that they could never be chosen again.
 """
@@ -55,23 +55,29 @@ _SOURCE_SPECIFIC_FIELDS: Final = (
 """The fields of a `SourceChoice` (the record of which server is the source) that are reset or
 rebuilt when the source changes. All other fields are carried over.
 """
-_MARIADB_UUID: Final = re.compile(r"mariadb-server-(\d+)")
+_MARIADB_UUID_PATTERN: Final = re.compile(r"mariadb-server-(\d+)")
 
 
-def written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
+def select_gtids_written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
     """Return the GTIDs in `gtids` that originate from the server `source_uuid`."""
-    if found := _MARIADB_UUID.match(source_uuid):
+    if found := _MARIADB_UUID_PATTERN.match(source_uuid):
         server_id = int(found[1])
-        return gtids.only({k for k in gtids.uuids() if is_key(k) and split_key(k)[1] == server_id})
+        return gtids.only(
+            {
+                k
+                for k in gtids.uuids()
+                if is_mariadb_key(k) and split_domain_server_key(k)[1] == server_id
+            }
+        )
     try:
         return gtids.only({UUID(source_uuid).bytes})
     except ValueError:
         return GtidSet()
 
 
-def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
+def count_gtids_of_other_servers(source_uuid: str, gtids: GtidSet) -> int:
     """Count the GTIDs in `gtids` that originate from other servers than `source_uuid`."""
-    return gtids.count() - written_by(source_uuid, gtids).count()
+    return gtids.count() - select_gtids_written_by(source_uuid, gtids).count()
 
 
 def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
@@ -84,11 +90,13 @@ def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
     """
     if choice.is_replica:
         return "standby"
-    if (choice.promotion.state, choice.promotion.candidate) == (DONE, choice.address):
+    if (choice.promotion.state, choice.promotion.candidate) == (PROMOTION_DONE, choice.address):
         return "promoted"
     last = GtidSet.parse(last_gtid)
     sources = (choice.server_uuid, *(old.server_uuid for old in choice.retired))
-    return "wrote" if not last or any(written_by(each, last) for each in sources) else ""
+    return (
+        "wrote" if not last or any(select_gtids_written_by(each, last) for each in sources) else ""
+    )
 
 
 def implied_choice(
@@ -101,14 +109,16 @@ def implied_choice(
     0.2.0.
     """
     first = config.addresses[0] if config.addresses else ""
-    choice = SourceChoice(channel=config.channel, address=first, reason=NAMED, is_new=True)
+    choice = SourceChoice(
+        channel=config.channel, address=first, reason=REASON_NAMED_BY_OPERATOR, is_new=True
+    )
     if source is not None and (has_session or source.source_address == first):
         choice.address, choice.server_uuid = source.source_address, source.source_uuid
         choice.is_new = False
     return choice
 
 
-def amended(choice: SourceChoice) -> SourceChoice:
+def copy_with_next_number(choice: SourceChoice) -> SourceChoice:
     """Copy the record of which server is the source and increment its revision number, so that the
     caller can modify and propose the copy.
     """
@@ -123,28 +133,30 @@ def replaced(
 ) -> SourceChoice:
     """Build the next source record, in which another server is the source.
 
-    The current source is listed as a former source, unless `reason` is `PEER`. `executed` is the
-    relay's GTID set.
+    The current source is listed as a former source, unless `reason` is `REASON_EQUIVALENT_PEER`.
+    `executed` is the relay's GTID set.
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
-    promotion = after_change(choice.promotion, address) if choice.HasField("promotion") else None
-    is_promoted = promotion is not None and promotion.state == SWITCHED
+    promotion = (
+        update_for_new_source(choice.promotion, address) if choice.HasField("promotion") else None
+    )
+    is_promoted = promotion is not None and promotion.state == PROMOTION_SWITCHED
     is_lost = is_promoted and choice.promotion.is_cut_off
-    if reason != PEER and choice.server_uuid not in {"", server_uuid}:
+    if reason != REASON_EQUIVALENT_PEER and choice.server_uuid not in {"", server_uuid}:
         former = RetiredServer(
             address=choice.address if choice.address != address else "",
             server_uuid=choice.server_uuid,
-            of_others=written_by_others(choice.server_uuid, executed),
+            of_others=count_gtids_of_other_servers(choice.server_uuid, executed),
             semi_sync=choice.semi_sync,
             awaits_rejoin=is_lost,
             lost_at=choice.promotion.time if is_lost else 0,
         )
         retired.insert(0, former)
-    found = amended(choice)
+    found = copy_with_next_number(choice)
     for name in _SOURCE_SPECIFIC_FIELDS:
         found.ClearField(name)
     found.address, found.server_uuid, found.reason = address, server_uuid, reason
-    found.retired.extend(retired[:RETIRED_MAX])
+    found.retired.extend(retired[:FORMER_SOURCES_MAX])
     if promotion is not None:
         found.promotion.CopyFrom(promotion)
     # Commits stay protected only after a promotion, because a promoted server is made writable only
@@ -168,48 +180,52 @@ def choice_for_config(
     address. `source` describes the last connection to a source.
     """
     if choice.is_safe and not now.semi_sync:
-        choice = amended(choice)
+        choice = copy_with_next_number(choice)
         choice.is_safe = False
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
         return choice
     if not choice.address:
         # No source is recorded yet, only filtered replicas and approved addresses.
-        first = amended(choice)
+        first = copy_with_next_number(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
     if new[:1] == old[:1] and (choice.address in new or choice.address not in old):
         return choice
-    return replaced(choice, executed, address=new[0], server_uuid="", reason=NAMED)
+    return replaced(
+        choice, executed, address=new[0], server_uuid="", reason=REASON_NAMED_BY_OPERATOR
+    )
 
 
 def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
     """Return the GTIDs that a point-in-time recovery of this server has left out."""
     found = (each.left_out for each in choice.restored if each.server_uuid == server_uuid.lower())
-    return decoded(next(found, b""))
+    return decode_optional_gtid_set(next(found, b""))
 
 
-def with_restored(choice: SourceChoice, server_uuid: str, left_out: GtidSet) -> SourceChoice:
+def record_restored_server(
+    choice: SourceChoice, server_uuid: str, left_out: GtidSet
+) -> SourceChoice:
     """Return a copy of the source record that notes the GTIDs which this server's point-in-time
     recovery has skipped.
 
     `left_out` replaces any GTIDs noted for the server before.
     """
-    found, uuid = amended(choice), server_uuid.lower()
+    found, uuid = copy_with_next_number(choice), server_uuid.lower()
     own = [RestoredServer(server_uuid=uuid, left_out=left_out.encode())] if left_out else []
     others = [each for each in choice.restored if each.server_uuid != uuid]
     del found.restored[:]
-    found.restored.extend([*own, *others][:RESTORED_MAX])
+    found.restored.extend([*own, *others][:RESTORED_SERVERS_MAX])
     return found
 
 
-def drop_entries(entries: Any, name: str, value: str) -> None:
+def remove_matching_entries(entries: Any, name: str, value: str) -> None:
     """Remove from a repeated protobuf field all items whose field `name` has this value."""
     for each in [each for each in entries if getattr(each, name) == value]:
         entries.remove(each)
 
 
-def decoded(gtids: bytes) -> GtidSet:
+def decode_optional_gtid_set(gtids: bytes) -> GtidSet:
     """Decode a GTID set from a protobuf field, treating empty bytes as an empty set."""
     return GtidSet.decode(gtids) if gtids else GtidSet()
 
@@ -219,7 +235,7 @@ def encoded(gtids: GtidSet) -> bytes:
     return gtids.encode() if gtids else b""
 
 
-def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
+def find_source_choice_error(present: SourceChoice | None, choice: SourceChoice) -> str:
     """Validate a proposed record of which server is the source. Returns why the record is ignored,
     or "" if it is valid.
     """
@@ -231,7 +247,7 @@ def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
     # records filtered replicas that early, and any log may record approved addresses.
     has_notes = bool(choice.filtered) or choice.HasField("approved")
     is_early = has_notes if present is None else not present.address
-    if not (choice.address or is_early) or len(choice.retired) > RETIRED_MAX:
+    if not (choice.address or is_early) or len(choice.retired) > FORMER_SOURCES_MAX:
         return "a choice without an address, or with too many retired servers"
     restored = [each.left_out for each in choice.restored]
     try:
@@ -242,7 +258,7 @@ def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
             choice.left_out,
             *restored,
         ):
-            decoded(gtids)
+            decode_optional_gtid_set(gtids)
     except MalformedGtidSetError as error:
         return str(error)
     return ""

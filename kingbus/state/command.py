@@ -32,71 +32,71 @@ listeners, accepted gaps, sources by position, MariaDB sources, compressed conne
 source's settings in a session. Version 3 added named channels. `version_needed` lists the additions
 of versions 4 to 16.
 """
-WILDCARDS_VERSION: Final = 16
+TABLE_WILDCARDS_VERSION: Final = 16
 """The first command version whose table patterns support exclusions, and wildcards other than
 `DB.*`.
 """
-CANDIDATES_VERSION: Final = 16
+CANDIDATE_PRIORITY_VERSION: Final = 16
 """The first command version that stores the addresses approved for automatic failover, the
 priorities of failover candidates, and whether a source still waits to be made writable.
 """
-SUSPECTS_VERSION: Final = 16
+SUSPECT_SERVERS_VERSION: Final = 16
 """The first command version that records why a database server's rows may differ from the
 source's.
 """
-NAME_RUNS_VERSION: Final = 16
+FILE_NAME_RANGES_VERSION: Final = 16
 """The first command version that stores the names of all past binlog files as runs of consecutive
 numbers.
 """
 INSTANCES_VERSION: Final = 15
 """The first command version that records the database servers and maintenance periods."""
-COPY_VERSION: Final = 15
+SEGMENT_COPY_VERSION: Final = 15
 """The first version in which a node can read Raft log segments that were copied from another node.
 No command requires this version.
 """
-SKIP_VERSION: Final = 14
+SOURCE_SKIP_VERSION: Final = 14
 """The first command version that can record a range of binlog positions which the source did not
 send, before any event follows that range.
 """
 PROMOTION_VERSION: Final = 13
 """The first command version that records promotions, and whether semi-sync protects commits."""
-EMPTIES_VERSION: Final = 13
+EMPTY_TRANSACTIONS_VERSION: Final = 13
 """The first command version in which a point-in-time recovery can replace unwanted transactions
 with empty transactions.
 """
-PACKED_VERSION: Final = 12
+PACKED_SEGMENTS_VERSION: Final = 12
 """The first version in which a node can read Raft log segments that were rewritten in compact
 (packed) form. No command requires this version.
 """
-IDENTITY_VERSION: Final = 11
+CLUSTER_IDENTITY_VERSION: Final = 11
 """The first command version that gives a new cluster a random identity."""
-ADVERTISED_VERSION: Final = 7
+ADVERTISED_ADDRESS_VERSION: Final = 7
 """The first command version that stores the addresses at which replicas reach each kingbus node."""
-FOLLOW_VERSION: Final = 10
+FOLLOW_GROUP_MEMBER_VERSION: Final = 10
 """The first command version that stores which member of a MySQL replication group the relay pulls
 from.
 """
 JOURNAL_VERSION: Final = 9
 """The first command version that can store lines of the cluster's event journal."""
-CODES_VERSION: Final = 11
+PROBLEM_CODES_VERSION: Final = 11
 """The first command version in which lines of the cluster's event journal carry a problem code."""
-CHOICE_VERSION: Final = 11
+SOURCE_CHOICE_VERSION: Final = 11
 """The first command version that records in the log which server is the source."""
-KEPT_FILES_VERSION: Final = 11
+GAP_KEEPS_FILES_VERSION: Final = 11
 """The first command version that keeps the binlog files before an accepted GTID gap."""
-FALLING_VERSION: Final = 11
+OUT_OF_ORDER_GTIDS_VERSION: Final = 11
 """The first command version that serves a MariaDB domain whose sequence numbers do not always
 increase.
 """
-TRIAL_VERSION: Final = 11
+TRIAL_RESTORE_VERSION: Final = 11
 """The first command version that can mark a cluster as a trial, restored from an archive only to
 test the restore.
 """
-CAPTURE_VERSION: Final = 11
+USER_TABLE_FILTER_VERSION: Final = 11
 """The first command version that stores a user's table filter and the user's account at the
 source.
 """
-LENGTH_BYTES: Final = 4
+LENGTH_PREFIX_BYTES: Final = 4
 # The metadata of a 16 MiB batch of the smallest events (about 30 bytes each) is a little over 2 MiB
 # of packet offsets, and a GTID run takes at most about 80 bytes. A command above this limit must be
 # damage.
@@ -115,9 +115,9 @@ class UnknownCommandVersionError(KingbusError):
     hint = "Upgrade this member to the version that the other members run."
 
 
-def version_of_lines(lines: Iterable[JournalLine]) -> int:
+def min_version_for_journal(lines: Iterable[JournalLine]) -> int:
     """Return the lowest command version that understands all of these journal lines."""
-    return CODES_VERSION if any(each.code for each in lines) else JOURNAL_VERSION
+    return PROBLEM_CODES_VERSION if any(each.code for each in lines) else JOURNAL_VERSION
 
 
 def version_needed(command: Command) -> int:
@@ -127,25 +127,25 @@ def version_needed(command: Command) -> int:
     versions keeps working.
     """
     if command.event_batch.falls:
-        return FALLING_VERSION
+        return OUT_OF_ORDER_GTIDS_VERSION
     if command.event_batch.received_time or command.event_batch.caught_up_time:
         return 4
-    needed = _version_of_kind(command)
-    return max(needed, 3) if channel_of(command) else needed
+    needed = _min_version_for_kind(command)
+    return max(needed, 3) if get_command_channel(command) else needed
 
 
-def _version_of_kind(command: Command) -> int:
+def _min_version_for_kind(command: Command) -> int:
     match command.WhichOneof("kind"):
         case "source_choice":
-            return version_of_choice(command.source_choice)
+            return min_version_for_source_choice(command.source_choice)
         case "source_skip":
-            return SKIP_VERSION
+            return SOURCE_SKIP_VERSION
         case "pack_names":
-            return NAME_RUNS_VERSION
+            return FILE_NAME_RANGES_VERSION
         case "drawn_identity":
-            return IDENTITY_VERSION
+            return CLUSTER_IDENTITY_VERSION
         case "journal":
-            return version_of_lines(command.journal.lines)
+            return min_version_for_journal(command.journal.lines)
         case "channel_removal":
             return 8
         case "join_token":
@@ -165,7 +165,7 @@ def _version_of_kind(command: Command) -> int:
             if attributes.HasField("authentication"):
                 return AUTHENTICATION_VERSION
             if attributes.advertised:
-                return ADVERTISED_VERSION
+                return ADVERTISED_ADDRESS_VERSION
             return 6 if attributes.peer_tls or attributes.key_ids else 1
         case "audit":
             return 6
@@ -176,25 +176,31 @@ def _version_of_kind(command: Command) -> int:
         case "server_config":
             # Version 1 can store these users, unless they have features of version 5 or later, such
             # as a recovery's end.
-            needed = max(map(version_of_user, command.server_config.users), default=1)
+            needed = max(map(min_version_for_user, command.server_config.users), default=1)
             return needed if needed >= 5 else 1
         case "channel":
             return 3
         case "purge":
             return 3 if command.purge.description else 1
         case "user_changes":
-            needed = max(map(version_of_user, command.user_changes.users), default=2)
+            needed = max(map(min_version_for_user, command.user_changes.users), default=2)
             has_host = any("\0" in name for name in command.user_changes.dropped)
             return max(needed, 6) if has_host else needed
         case "accept_gap":
             gap = command.accept_gap
-            return CHOICE_VERSION if gap.abandoned else KEPT_FILES_VERSION if gap.keeps_files else 2
+            return (
+                SOURCE_CHOICE_VERSION
+                if gap.abandoned
+                else GAP_KEEPS_FILES_VERSION
+                if gap.keeps_files
+                else 2
+            )
         case "source_config":
             config = command.source_config
             if config.trial:
-                return TRIAL_VERSION
+                return TRIAL_RESTORE_VERSION
             if config.follow:
-                return FOLLOW_VERSION
+                return FOLLOW_GROUP_MEMBER_VERSION
             if config.connect_timeout:
                 return 4
             is_plain = config.mode in {"", "gtid"} and config.flavor in {"", "mysql"}
@@ -206,48 +212,48 @@ def _version_of_kind(command: Command) -> int:
     return 1
 
 
-def version_of_part(part: Message) -> int:
+def min_version_for_message(part: Message) -> int:
     """Return the lowest command format version that can store this user record, or this payload of
     a Raft log command.
     """
     if isinstance(part, User):
-        return version_of_user(part)
+        return min_version_for_user(part)
     [kind] = (each for each in Command.DESCRIPTOR.fields if each.message_type is part.DESCRIPTOR)
     command = Command()
     getattr(command, kind.name).CopyFrom(part)
     return version_needed(command)
 
 
-def version_of_choice(choice: SourceChoice) -> int:
+def min_version_for_source_choice(choice: SourceChoice) -> int:
     """Return the lowest command format version that can store this record of the source. Nodes of
     older versions would drop some of its fields.
     """
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
-        return WILDCARDS_VERSION
+        return TABLE_WILDCARDS_VERSION
     if choice.servers:
-        return SUSPECTS_VERSION
+        return SUSPECT_SERVERS_VERSION
     if choice.HasField("approved"):
-        return CANDIDATES_VERSION
+        return CANDIDATE_PRIORITY_VERSION
     if any(each.awaits_opening or each.HasField("priority") for each in choice.instances):
-        return CANDIDATES_VERSION
+        return CANDIDATE_PRIORITY_VERSION
     if choice.instances or choice.maintenance_until:
         return INSTANCES_VERSION
     has_promotion = choice.HasField("promotion") or choice.is_guarded
     is_new = has_promotion or choice.is_safe or choice.unsafe or choice.incident
-    return PROMOTION_VERSION if is_new else CHOICE_VERSION
+    return PROMOTION_VERSION if is_new else SOURCE_CHOICE_VERSION
 
 
-def version_of_user(user: User) -> int:
+def min_version_for_user(user: User) -> int:
     """Return the lowest command version that understands a user.
 
     An older version would ignore the user's restrictions, and so grant more rights.
     """
     if has_wildcards_or_exclusions(user.tables):
-        return WILDCARDS_VERSION
+        return TABLE_WILDCARDS_VERSION
     if user.empties:
-        return EMPTIES_VERSION
+        return EMPTY_TRANSACTIONS_VERSION
     if user.tables or user.HasField("queries"):
-        return CAPTURE_VERSION
+        return USER_TABLE_FILTER_VERSION
     if user.host or user.HasField("require") or user.HasField("retained"):
         return 6
     if user.HasField("end") or user.expires or user.left_out:
@@ -275,10 +281,10 @@ def encode(command: Command, packets: BytesLike = b"") -> bytes:
     assert version_needed(command) <= command.version <= COMMAND_VERSION
     body = command.SerializeToString(deterministic=True)
     assert len(body) <= COMMAND_BYTES_MAX
-    return b"".join((len(body).to_bytes(LENGTH_BYTES, "little"), body, packets))
+    return b"".join((len(body).to_bytes(LENGTH_PREFIX_BYTES, "little"), body, packets))
 
 
-def channel_of(command: Command) -> int:
+def get_command_channel(command: Command) -> int:
     """Return the number of the replication channel that a Raft log command is for. The number is 0
     for the default channel and for cluster-wide commands.
     """
@@ -316,15 +322,15 @@ def split(data: BytesLike) -> tuple[memoryview, int]:
     Raises MalformedCommandError if the data is shorter than its length prefix says.
     """
     view = memoryview(data)
-    if len(view) < LENGTH_BYTES:
+    if len(view) < LENGTH_PREFIX_BYTES:
         raise MalformedCommandError(f"an entry of {len(view)} bytes is too short for a command")
-    length = int.from_bytes(view[:LENGTH_BYTES], "little")
-    end = LENGTH_BYTES + length
+    length = int.from_bytes(view[:LENGTH_PREFIX_BYTES], "little")
+    end = LENGTH_PREFIX_BYTES + length
     if length > COMMAND_BYTES_MAX or end > len(view):
         raise MalformedCommandError(
             f"an entry of {len(view)} bytes names a command of {length} bytes"
         )
-    return view[LENGTH_BYTES:end], end
+    return view[LENGTH_PREFIX_BYTES:end], end
 
 
 def head_bytes(data: bytes) -> int:
@@ -333,7 +339,7 @@ def head_bytes(data: bytes) -> int:
 
     The compaction of segments uses this offset to store the packets apart from their metadata.
     """
-    return LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES], "little")
+    return LENGTH_PREFIX_BYTES + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
 
 
 def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
@@ -345,11 +351,11 @@ def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
     source.
     """
     view = memoryview(data)
-    end = LENGTH_BYTES + int.from_bytes(view[:LENGTH_BYTES], "little")
+    end = LENGTH_PREFIX_BYTES + int.from_bytes(view[:LENGTH_PREFIX_BYTES], "little")
     if end >= view.nbytes or end > COMMAND_BYTES_MAX:
         return None
     try:
-        command = Command.FromString(bytes(view[LENGTH_BYTES:end]))
+        command = Command.FromString(bytes(view[LENGTH_PREFIX_BYTES:end]))
     except DecodeError:
         return None
     return (command.event_batch, view[end:]) if 0 < command.version <= COMMAND_VERSION else None

@@ -18,11 +18,11 @@ from kingbus.pb.command_pb2 import (
     UserChanges,
 )
 from kingbus.pb.record_pb2 import RemovedChannels
-from kingbus.state.accounts import key_of
+from kingbus.state.accounts import get_user_account_key
 from kingbus.state.changes import Changes
-from kingbus.state.contents import RelayContents, copy_of
-from kingbus.state.records import leave_out_removed
-from kingbus.state.start_lists import Listed
+from kingbus.state.contents import RelayContents, copy_protobuf_message
+from kingbus.state.records import drop_removed_channels
+from kingbus.state.start_lists import ConfigListItem
 
 CHANNELS_MAX: Final = 32
 """The maximum number of named replication channels. Each channel costs a connection to its source,
@@ -35,30 +35,32 @@ CHANNEL_NAME_IN_WORDS: Final = (
 """The rule for a replication channel's name, as worded in error messages. Such names work in SQL,
 which ignores case, and in a URL without quoting.
 """
-REMOVED_NAMES_MAX: Final = 100
+REMOVED_CHANNEL_NAMES_MAX: Final = 100
 """At most this many names of removed replication channels are remembered, because the state stored
 for each binlog file contains the names.
 """
 
 
-def apply_server(state: RelayContents, server: ServerConfig) -> None:
+def apply_server_config(state: RelayContents, server: ServerConfig) -> None:
     _record_previous_value(state, server, state.servers.get(server.member_id))
-    state.servers[server.member_id] = copy_of(server)
+    state.servers[server.member_id] = copy_protobuf_message(server)
 
 
-def apply_member(state: RelayContents, member: MemberAttributes) -> None:
+def apply_member_attributes(state: RelayContents, member: MemberAttributes) -> None:
     _record_previous_value(state, member, state.members.get(member.member_id))
-    state.members[member.member_id] = copy_of(member)
+    state.members[member.member_id] = copy_protobuf_message(member)
 
 
-def apply_users(state: RelayContents, changes: UserChanges) -> None:
+def apply_user_changes(state: RelayContents, changes: UserChanges) -> None:
     users = dict(state.users)
     for user in changes.users:
         if state.is_removed(user.channel):
-            _drop_user(state, users, key_of(user))  # Users of a removed channel are dropped too.
+            _drop_user(
+                state, users, get_user_account_key(user)
+            )  # Users of a removed channel are dropped too.
             continue
-        _record_previous_value(state, user, users.get(key_of(user)))
-        users[key_of(user)] = copy_of(user)
+        _record_previous_value(state, user, users.get(get_user_account_key(user)))
+        users[get_user_account_key(user)] = copy_protobuf_message(user)
     for key in changes.dropped:
         _drop_user(state, users, key)
     state.users = users
@@ -70,15 +72,17 @@ def _drop_user(state: RelayContents, users: dict[str, User], key: str) -> None:
         del users[key]
 
 
-def _record_previous_value(state: RelayContents, changed: Listed, before: Listed | None) -> None:
+def _record_previous_value(
+    state: RelayContents, changed: ConfigListItem, before: ConfigListItem | None
+) -> None:
     if state.files:
         state.list_changes.note(state.index, changed, before)
 
 
-def apply_channel(state: RelayContents, added: Channel) -> str:
+def apply_channel_creation(state: RelayContents, added: Channel) -> str:
     if added.name in state.channels:
         return f"channel {added.name} already exists"
-    if added.number != state.last_channel + 1 or len(state.channels) >= CHANNELS_MAX:
+    if added.number != state.highest_channel_number + 1 or len(state.channels) >= CHANNELS_MAX:
         return f"channel {added.number} is not the next one"
     if not CHANNEL_NAME.fullmatch(added.name):
         return "an invalid channel name"
@@ -99,13 +103,13 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
     A node whose log begins later may not know the channel, but must reach the same state. So
     nothing here depends on whether the channel exists.
     """
-    last = state.last_channel
+    last = state.highest_channel_number
     if not 0 < gone.number <= last:
         return f"there was no channel {gone.number}"
     before = state.removed_channels
     names = [name for name in (before.names if before is not None else ()) if name != gone.name]
     state.removed_channels = RemovedChannels(
-        last_number=last, index=state.index, names=[*names, gone.name][-REMOVED_NAMES_MAX:]
+        last_number=last, index=state.index, names=[*names, gone.name][-REMOVED_CHANNEL_NAMES_MAX:]
     )
     state.channels = {
         name: number for name, number in state.channels.items() if number != gone.number
@@ -114,17 +118,17 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         # Also remove the channel from the state that was saved for a later partial purge of the
         # open binlog file. A node that joins meanwhile gets a snapshot without the channel, and all
         # nodes must save the same state.
-        state.mark = copy_of(state.mark)
-        leave_out_removed(state.mark, state)
+        state.mark = copy_protobuf_message(state.mark)
+        drop_removed_channels(state.mark, state)
     users = dict(state.users)
     for key in [key for key, user in users.items() if user.channel == gone.number]:
         _drop_user(state, users, key)
     state.users = users
-    changes.removed_channel = copy_of(gone)
+    changes.removed_channel = copy_protobuf_message(gone)
     return ""
 
 
-def apply_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
+def apply_cluster_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
     if state.has_identity:
         return "the cluster already has an identity"
     state.drawn_identity = drawn.number
@@ -139,17 +143,17 @@ def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
         is_next = key.former_id == stored.key_id and not stored.former_id
         if not is_next:
             return "the cluster already has another key"
-    state.cluster_key = copy_of(key)
+    state.cluster_key = copy_protobuf_message(key)
     return ""
 
 
 def apply_peer_tls(state: RelayContents, peer_tls: PeerTls) -> None:
-    state.peer_tls = copy_of(peer_tls)
+    state.peer_tls = copy_protobuf_message(peer_tls)
 
 
 def apply_certificate(state: RelayContents, made: ServerCertificate) -> str:
     stored = state.server_certificate
     if made.number != (1 if stored is None else stored.number + 1):
         return f"certificate {made.number} is not the next one"
-    state.server_certificate = copy_of(made)
+    state.server_certificate = copy_protobuf_message(made)
     return ""

@@ -9,8 +9,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, key_of
-from kingbus.binlog.mariadb_order import position_of, without
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, make_domain_server_key
+from kingbus.binlog.mariadb_order import mariadb_position_at_end, without
 from kingbus.binlog.resume import ResumePoint
 from kingbus.pb.command_pb2 import (
     AuditLine,
@@ -32,21 +32,21 @@ from kingbus.pb.record_pb2 import FileRow, OpenTransaction, RemovedChannels
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.choice import decoded
-from kingbus.state.command import COMMAND_VERSION, FALLING_VERSION
+from kingbus.state.choice import decode_optional_gtid_set
+from kingbus.state.command import COMMAND_VERSION, OUT_OF_ORDER_GTIDS_VERSION
 from kingbus.state.divergence import DifferingSources
-from kingbus.state.packed_sets import PackedSets
-from kingbus.state.rising_names import RisingNames
-from kingbus.state.start_lists import ListChanges
-from kingbus.state.used_names import EpochFiles, UsedNames
+from kingbus.state.packed_sets import CompressedGtidSets
+from kingbus.state.rising_names import MonotonicFileNames
+from kingbus.state.start_lists import ConfigChangeHistory
+from kingbus.state.used_names import EpochFiles, UsedBinlogNames
 
-FIRST_POSITION: Final = 4  # A binlog file's first event follows its magic number.
+FIRST_EVENT_POSITION: Final = 4  # A binlog file's first event follows its magic number.
 CHECKPOINT_ITEMS_THRESHOLD: Final = 256
 """While the relay state holds at most this many file names, users and GTID intervals, it is saved
 for each new binlog file and each change of users. Above this number it is saved proportionally less
 often, because each saved copy contains all those items.
 """
-PLAIN_NAMES_MAX: Final = 1000
+LISTED_FILE_NAMES_MAX: Final = 1000
 """Up to this many binlog files, the stored state lists each name, which older versions can read.
 Beyond that it lists runs of consecutive names, as soon as every member understands runs.
 """
@@ -137,16 +137,16 @@ class RelayContents:
         self.mark: StateRecord | None = None
         self.ends_in_event = False
         self.first_file = 0
-        self.packed_sets = PackedSets()
-        self.list_changes = ListChanges()
-        self.names_used = UsedNames()
+        self.packed_sets = CompressedGtidSets()
+        self.list_changes = ConfigChangeHistory()
+        self.names_used = UsedBinlogNames()
         self.packs_names = False
         """Whether the saved state stores past binlog file names as ranges of consecutive numbers,
         instead of name by name.
         """
         # This maps each stored binlog file's name, as replicas see it, to the file's ordinal.
         self.ordinals: dict[str, int] = {}
-        self._rising_names = RisingNames(self.names_used)
+        self._rising_names = MonotonicFileNames(self.names_used)
 
     # -- questions --------------------------------------------------------------------------
 
@@ -176,7 +176,9 @@ class RelayContents:
         """The GTIDs that the relay stores but the source lacks, and whose loss on the source an
         operator has accepted.
         """
-        given_up = GtidSet() if self.choice is None else decoded(self.choice.given_up)
+        given_up = (
+            GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.given_up)
+        )
         given_up.update(self.restored_given_up)
         given_up.update(self.left_out)
         return given_up
@@ -186,10 +188,10 @@ class RelayContents:
         """The GTIDs that a point-in-time recovery of the source has skipped. The source counts them
         as executed without having applied them, and they are part of `given_up`.
         """
-        return GtidSet() if self.choice is None else decoded(self.choice.left_out)
+        return GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.left_out)
 
     @property
-    def maybe_left_out(self) -> GtidSet:
+    def possibly_skipped_gtids(self) -> GtidSet:
         """The GTIDs that a point-in-time recovery of the source may have skipped.
 
         Besides `left_out`, these are all GTIDs that a restored archive lists as lost on the source,
@@ -200,34 +202,36 @@ class RelayContents:
     @property
     def mariadb_position(self) -> Position:
         """The last visible GTID of each MariaDB domain, in the order of the log."""
-        return position_of(self.executed, self.fallen)
+        return mariadb_position_at_end(self.executed, self.fallen)
 
     @property
     def before_start(self) -> GtidSet:
         """The GTIDs that a MariaDB source had before the newest file, including those from before
         the relay began.
         """
-        return decoded(self.files[-1].start.previous_gtids if self.flavor == MARIADB else b"")
+        return decode_optional_gtid_set(
+            self.files[-1].start.previous_gtids if self.flavor == MARIADB else b""
+        )
 
     @property
-    def position_to_ask(self) -> Position:
+    def mariadb_resume_position(self) -> Position:
         """The GTID position after which a MariaDB source is asked to continue. It excludes
         transactions that the source has lost, if an operator has accepted the loss.
         """
         return without(self.mariadb_position, self.executed, self.given_up.subtract(self.left_out))
 
     @property
-    def last_channel(self) -> int:
+    def highest_channel_number(self) -> int:
         """The highest channel number ever used."""
         removed = self.removed_channels
         return len(self.channels) if removed is None else removed.last_number
 
     def is_removed(self, channel: int) -> bool:
         """Return whether this number belonged to a channel that was removed."""
-        return 0 < channel <= self.last_channel and channel not in self.channels.values()
+        return 0 < channel <= self.highest_channel_number and channel not in self.channels.values()
 
     @property
-    def holds_epoch(self) -> bool:
+    def has_file_of_current_source(self) -> bool:
         """Whether the newest stored binlog file belongs to the current epoch (the files received
         since the last change of source).
         """
@@ -239,13 +243,13 @@ class RelayContents:
         return self.open_transaction is not None
 
     @property
-    def open_end(self) -> int:
+    def next_batch_position(self) -> int:
         """The binlog position at which the next events received for the open file must begin."""
         opened = self.open_transaction
         return self.visible.position if opened is None else opened.end_position
 
     @property
-    def mark_index(self) -> int:
+    def cut_mark_log_index(self) -> int:
         """The last Raft log entry that a partial purge of the open binlog file at the saved
         position (`mark`) would drop, or 0 if no position is saved.
         """
@@ -271,7 +275,7 @@ class RelayContents:
         """
         return self.packed_sets.previous_gtids(self._current_row(row))
 
-    def whole_row(self, row: FileRow) -> FileRow:
+    def get_row_with_gtid_sets(self, row: FileRow) -> FileRow:
         """Return a file's row with its GTID sets decompressed. They may be empty as for
         `previous_gtids`.
         """
@@ -284,12 +288,12 @@ class RelayContents:
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
     @property
-    def rising_names(self) -> RisingNames:
+    def rising_names(self) -> MonotonicFileNames:
         if self._rising_names.used is not self.names_used:
-            self._rising_names = RisingNames(self.names_used)
+            self._rising_names = MonotonicFileNames(self.names_used)
         return self._rising_names
 
-    def file_named(self, served_name: str) -> FileRow | None:
+    def find_file_by_name(self, served_name: str) -> FileRow | None:
         """Find a stored binlog file by the name that replicas see, or else by its renumbered name
         for CDC clients (see `rising_names`).
 
@@ -297,7 +301,7 @@ class RelayContents:
         """
         return self.file(self.ordinals.get(served_name) or self.rising_names.ordinal(served_name))
 
-    def served_name_after(self, file: FileRow, name: str) -> str:
+    def get_next_served_file_name(self, file: FileRow, name: str) -> str:
         """Return the name under which replicas will see the binlog file after `file`, for the
         ROTATE event at the end of `file`.
 
@@ -322,7 +326,7 @@ class RelayContents:
             number += 1
         return served
 
-    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
+    def find_start_file_for_gtids(self, gtids: ReplicaGtids) -> FileRow | None:
         """Find the newest binlog file whose previous GTIDs are all contained in `gtids`.
 
         All transactions that are not in `gtids` are in this file or later files. Returns None if
@@ -357,7 +361,7 @@ class RelayContents:
         """
         row = self.files[-1] if self.files and self.files[-1].epoch == self.epoch else None
         gtid_mode = self.source_config is None or self.source_config.mode != "position"
-        by_position = row is not None and not (gtid_mode and may_repeat(row))
+        by_position = row is not None and not (gtid_mode and may_contain_duplicates(row))
         last = self.last_transaction if by_position else None
         position = self.visible.position if row is not None else 0
         created = {each.name: each.start.created for each in self.files if each.epoch == self.epoch}
@@ -370,25 +374,25 @@ class RelayContents:
             position=position,
             executed=self.executed.copy(),
             file_created=0 if row is None else row.start.created,
-            file_start=None if row is None else copy_of(row.start),
-            last_transaction=None if last is None else copy_of(last),
+            file_start=None if row is None else copy_protobuf_message(row.start),
+            last_transaction=None if last is None else copy_protobuf_message(last),
             dump_position=position if last is None else last.start_position,
             gtid_mode=gtid_mode,
             may_repeat=not by_position,
-            mariadb_position=self.position_to_ask,
+            mariadb_position=self.mariadb_resume_position,
             # A stored `SourceChoice` requires the same version, so it proves that any older node
             # has been removed from the cluster.
             may_fall=self.choice is not None
-            or self.lowest_version(self.members) >= FALLING_VERSION,
+            or self.lowest_version(self.members) >= OUT_OF_ORDER_GTIDS_VERSION,
             held_files=EpochFiles(self.names_used, self.epoch, created),
         )
 
     @property
-    def should_pack_names(self) -> bool:
+    def should_compact_file_names(self) -> bool:
         """Whether the saved state still lists every past binlog file by name, although there are so
         many that ranges should be used.
         """
-        return not self.packs_names and self.names_used.count > PLAIN_NAMES_MAX
+        return not self.packs_names and self.names_used.count > LISTED_FILE_NAMES_MAX
 
     @property
     def is_checkpoint_due(self) -> bool:
@@ -433,7 +437,7 @@ class RelayContents:
 _M = TypeVar("_M", bound=Message)
 
 
-def copy_of(message: _M) -> _M:
+def copy_protobuf_message(message: _M) -> _M:
     """Return a copy of a protobuf message, so that the state never shares messages with its
     callers.
     """
@@ -442,7 +446,7 @@ def copy_of(message: _M) -> _M:
     return copied
 
 
-def may_repeat(row: FileRow) -> bool:
+def may_contain_duplicates(row: FileRow) -> bool:
     """Return whether the source's binlog file may contain a transaction that the relay had before
     that file.
     """
@@ -457,9 +461,9 @@ def may_repeat(row: FileRow) -> bool:
         except MalformedGtidSetError:
             return True
     held = GtidSet.decode(row.previous_gtids)
-    if ends := position_of(held, row.fallen).last:
+    if ends := mariadb_position_at_end(held, row.fallen).last:
         return not all(
-            before.contains_gtid(key_of(domain, server), "", number)
+            before.contains_gtid(make_domain_server_key(domain, server), "", number)
             for domain, (server, number) in ends.items()
         )
     return not before.contains(held)

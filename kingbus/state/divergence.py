@@ -11,7 +11,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import HistoryDiffers
 
-DIFFERING_MAX: Final = 256
+DIVERGED_SOURCES_MAX: Final = 256
 """The maximum number of sources that can be recorded as having a different history than the relay's
 stored transactions.
 """
@@ -47,8 +47,8 @@ class DifferingSources:
             return "" if self._records.pop(uuid, None) is not None else "no difference is known"
         if uuid in self._records:
             return "already known"  # Keep the first report, which names the lost GTIDs.
-        if len(self._records) >= DIFFERING_MAX:
-            return f"{DIFFERING_MAX} sources already differ"
+        if len(self._records) >= DIVERGED_SOURCES_MAX:
+            return f"{DIVERGED_SOURCES_MAX} sources already differ"
         if len(record.reason) > REASON_CHARS_MAX:
             return "the reason is too long"
         try:

@@ -8,15 +8,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
-from kingbus.state.choice import amended
+from kingbus.state.choice import copy_with_next_number
 
-FILTERED_MAX: Final = 1000
+FILTERED_REPLICAS_MAX: Final = 1000
 """The maximum number of servers that can be recorded as having replicated only some tables. More
 are refused, because a server whose record was dropped could become the source.
 """
 
 
-def filtered_as(choice: SourceChoice | None, key: str) -> str:
+def get_table_filter_user(choice: SourceChoice | None, key: str) -> str:
     """Return the user as which the server `key` has replicated with a table filter, or "" if it has
     not.
     """
@@ -24,7 +24,7 @@ def filtered_as(choice: SourceChoice | None, key: str) -> str:
     return next((each.user for each in found if each.server_uuid == key), "")
 
 
-def with_filtered(
+def record_filtered_replica(
     choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
 ) -> SourceChoice:
     """Return a copy of the source record that notes that the server `key` has replicated only some
@@ -32,7 +32,7 @@ def with_filtered(
 
     If `user` is empty, that note is removed instead.
     """
-    found = amended(choice)
+    found = copy_with_next_number(choice)
     del found.filtered[:]
     found.filtered.extend(each for each in choice.filtered if each.server_uuid != key)
     if user:

@@ -41,7 +41,7 @@ def purged_before_first_file(state: Files) -> GtidSet:
     return state.purged.intersect(GtidSet.decode(state.previous_gtids(files[0])))
 
 
-def executed_after(state: RelayContents, row: FileRow) -> GtidSet:
+def get_gtids_at_end_of_file(state: RelayContents, row: FileRow) -> GtidSet:
     """Return the executed GTID set at the end of a stored binlog file, without any gap that follows
     it.
     """

@@ -3,18 +3,21 @@
 from hashlib import sha256
 from typing import Final
 
-GALERA_MARK: Final = "-galera-"
+GALERA_IDENTITY_INFIX: Final = "-galera-"
 
 
-def identity_of(server_uuid: str, server_id: int) -> str:
+def derive_server_identity(server_uuid: str, server_id: int) -> str:
     """Return a server's identity: its UUID in lower case, or for MariaDB a name made from its
     server id.
     """
     return server_uuid.lower() or f"mariadb-server-{server_id}"
 
 
-def galera_uuid(server_id: int, place: str) -> str:
+def derive_galera_identity(server_id: int, place: str) -> str:
     """Return an identity for a Galera node, made from `place` because all nodes share one server
     id.
     """
-    return f"{identity_of('', server_id)}{GALERA_MARK}{sha256(place.encode()).hexdigest()[:12]}"
+    return (
+        f"{derive_server_identity('', server_id)}{GALERA_IDENTITY_INFIX}"
+        f"{sha256(place.encode()).hexdigest()[:12]}"
+    )

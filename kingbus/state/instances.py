@@ -12,18 +12,18 @@ from typing import Any, Final, Self
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import InstanceEntry, RetiredServer, SourceChoice, SourceConfig
 from kingbus.state import suspects
-from kingbus.state.choice import drop_entries
-from kingbus.state.promotion import open_promotion
+from kingbus.state.choice import remove_matching_entries
+from kingbus.state.promotion import get_unfinished_promotion
 
-SOURCE: Final = "source"
-REPLICA: Final = "replica"
-FORMER_SOURCE: Final = "former-source"
-SEEDING: Final = "seeding"
+ROLE_SOURCE: Final = "source"
+ROLE_REPLICA: Final = "replica"
+ROLE_FORMER_SOURCE: Final = "former-source"
+ROLE_SEEDING: Final = "seeding"
 
 INSTANCES_MAX: Final = 64
 PRIORITY_DEFAULT: Final = 50
 PRIORITY_MAX: Final = 100
-_STORED: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
+_STORED_FIELD_NAMES: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
 class IllegalEditError(KingbusError):
@@ -38,7 +38,7 @@ class Instance:
 
     address: str
     identity: str = ""
-    role: str = REPLICA
+    role: str = ROLE_REPLICA
     may_promote: bool = False
     tls: Mapping[str, str] = field(default_factory=dict)
     started: int = 0
@@ -60,7 +60,7 @@ class Instance:
         """The reason why this server's rows may differ from the source's, or a warning that its
         last restart may have been a crash, or "".
         """
-        return self.suspect or (suspects.UNEXAMINED if self.is_unexamined else "")
+        return self.suspect or (suspects.UNEXAMINED_RESTART_WARNING if self.is_unexamined else "")
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
@@ -83,41 +83,45 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
             found[address] = Instance(
                 address=address,
                 identity=former[address].server_uuid if address in lost else "",
-                role=FORMER_SOURCE if address in lost else REPLICA,
+                role=ROLE_FORMER_SOURCE if address in lost else ROLE_REPLICA,
                 may_promote=address == choice.address or address in former,
             )
-    return [_with_server_history(_with_role(each, choice), choice) for each in found.values()]
+    return [
+        _with_server_history(_apply_source_role(each, choice), choice) for each in found.values()
+    ]
 
 
 def _instance_from_entry(stored: InstanceEntry) -> Instance:
-    entry = Instance.of({name: getattr(stored, name) for name in _STORED})
+    entry = Instance.of({name: getattr(stored, name) for name in _STORED_FIELD_NAMES})
     return entry if stored.HasField("priority") else replace(entry, priority=PRIORITY_DEFAULT)
 
 
-def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
+def _apply_source_role(entry: Instance, choice: SourceChoice) -> Instance:
     """Give the role of the source to the chosen server, and take it from any other."""
     if entry.address == choice.address:
         known = _with_identity(entry, choice.server_uuid or entry.identity)
-        return replace(known, role=SOURCE, held="")
-    if entry.identity and entry.identity == choice.server_uuid and entry.role != SEEDING:
+        return replace(known, role=ROLE_SOURCE, held="")
+    if entry.identity and entry.identity == choice.server_uuid and entry.role != ROLE_SEEDING:
         # This entry is the source too, because it is another address of the same server.
-        return replace(entry, role=SOURCE)
-    if entry.role == SOURCE:
+        return replace(entry, role=ROLE_SOURCE)
+    if entry.role == ROLE_SOURCE:
         is_replaced = any(old.server_uuid == entry.identity for old in choice.retired)
-        return replace(entry, role=FORMER_SOURCE if is_replaced else REPLICA, awaits_opening=False)
+        return replace(
+            entry, role=ROLE_FORMER_SOURCE if is_replaced else ROLE_REPLICA, awaits_opening=False
+        )
     return entry
 
 
 def _with_server_history(entry: Instance, choice: SourceChoice) -> Instance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
-    record = suspects.record_of(choice, entry.identity, entry.address)
+    record = suspects.find_server_record(choice, entry.identity, entry.address)
     return replace(
         entry,
         tls=dict(entry.tls),
         awaits_rejoin=old.awaits_rejoin,
         lost_at=old.lost_at,
-        suspect=suspects.suspect_of(choice, record.identity),
+        suspect=suspects.get_suspect_reason(choice, record.identity),
         is_unexamined=bool(record.unexamined),
     )
 
@@ -131,7 +135,7 @@ def _with_identity(entry: Instance, identity: str) -> Instance:
     return replace(entry, identity=identity)
 
 
-def to_rejoin(choice: SourceChoice) -> list[str]:
+def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
     """List the addresses of the former sources that were lost in a failover, and that automatic
     failover may rewind and attach as replicas.
     """
@@ -149,7 +153,7 @@ def stays_closed(choice: SourceChoice | None) -> bool:
     """
     if choice is None or not choice.is_guarded or choice.is_replica:
         return False
-    record = suspects.record_of(choice, choice.server_uuid)
+    record = suspects.find_server_record(choice, choice.server_uuid)
     entry = next((e for e in choice.instances if e.address == choice.address), InstanceEntry())
     return bool(record.suspect) and (entry.started != record.started or entry.awaits_opening)
 
@@ -172,8 +176,8 @@ def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
     if any(old.server_uuid == before.server_uuid for old in choice.retired):
         for each in (before, choice):
             for entry in instances_of(each, None):
-                if entry.role == SOURCE:
-                    _store(choice, _with_role(entry, choice))
+                if entry.role == ROLE_SOURCE:
+                    _store(choice, _apply_source_role(entry, choice))
 
 
 def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> None:
@@ -195,22 +199,22 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
         )
     if role:
         _clear_awaits_rejoin(choice, entry.identity)
-        if SEEDING in {role, entry.role} or entry.is_wiped:
+        if ROLE_SEEDING in {role, entry.role} or entry.is_wiped:
             entry = replace(entry, started=0)
         entry = replace(entry, is_wiped=False, held="")
-    if (entry.role, role) == (SEEDING, REPLICA):
+    if (entry.role, role) == (ROLE_SEEDING, ROLE_REPLICA):
         suspects.forget(choice, identity)
     _store(choice, replace(_with_identity(entry, identity), **changes))
 
 
-def mark_wipes(choice: SourceChoice) -> None:
+def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
     """Record that the rows of each wiped database server may differ from the source's, so that this
     is still known when the server is attached again.
     """
     for entry in choice.instances:
-        is_marked = suspects.record_of(choice, entry.identity).suspect
+        is_marked = suspects.find_server_record(choice, entry.identity).suspect
         if entry.is_wiped and entry.identity and not is_marked:
-            suspects.mark(choice, entry.identity, suspects.WIPED, entry.address)
+            suspects.mark(choice, entry.identity, suspects.WIPED_SERVER_REASON, entry.address)
 
 
 def remove(choice: SourceChoice, address: str) -> None:
@@ -219,7 +223,7 @@ def remove(choice: SourceChoice, address: str) -> None:
     The cluster still remembers if the server's rows may differ, or if the server is a former
     source.
     """
-    drop_entries(choice.instances, "address", address)
+    remove_matching_entries(choice.instances, "address", address)
     for old in choice.retired:
         if old.address == address:
             old.awaits_rejoin = False
@@ -231,17 +235,17 @@ def note_rejoined(choice: SourceChoice, identity: str) -> None:
     """
     _clear_awaits_rejoin(choice, identity)
     for each in choice.instances:
-        if each.identity == identity != choice.server_uuid and each.role != SEEDING:
-            each.role, each.held, each.is_wiped = REPLICA, "", False
+        if each.identity == identity != choice.server_uuid and each.role != ROLE_SEEDING:
+            each.role, each.held, each.is_wiped = ROLE_REPLICA, "", False
 
 
-def note_writable(choice: SourceChoice) -> None:
+def record_source_writable(choice: SourceChoice) -> None:
     """Record that the source accepts writes, so that a later `read_only` is taken as an operator's
     decision.
 
     Nothing is recorded during a promotion, because the promotion may still fence the source.
     """
-    if open_promotion(choice) is None:
+    if get_unfinished_promotion(choice) is None:
         for each in choice.instances:
             each.awaits_opening = False
 
@@ -257,7 +261,7 @@ def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
 
 def _store(choice: SourceChoice, entry: Instance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
-    wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED})
+    wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED_FIELD_NAMES})
     if entry.priority == PRIORITY_DEFAULT:
         # Leave the default priority unset, so that nodes of version 0.4.0 can store the record.
         wanted.ClearField("priority")

@@ -16,7 +16,7 @@ TOKENS_MAX: Final = 64
 """The maximum number of stored join tokens, which equals the maximum number of members. Every
 stored relay state contains the tokens.
 """
-REMEMBERED_SECONDS: Final = 86400
+EXPIRED_TOKEN_KEEP_SECONDS: Final = 86400
 """How long a join token is remembered after it expires, so that errors can say whether it was used
 or has expired.
 """
@@ -34,25 +34,29 @@ def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
     if before is not None and before.used_by:
         is_same = (before.used_by, before.peer_url) == (token.used_by, token.peer_url)
         return "" if is_same else f"join token {token.id} was used by {before.used_by}"
-    if reason := limit_reached(state, token):
+    if reason := describe_join_token_limit(state, token):
         return reason
     remembered = [
-        each for each in others.values() if each.expires + REMEMBERED_SECONDS > token.created
+        each
+        for each in others.values()
+        if each.expires + EXPIRED_TOKEN_KEEP_SECONDS > token.created
     ]
-    remembered.sort(key=lambda each: (not _has_ended(each, token.created), each.expires, each.id))
+    remembered.sort(
+        key=lambda each: (not _is_used_or_expired(each, token.created), each.expires, each.id)
+    )
     copy = JoinToken()
     copy.CopyFrom(token)
     state.join_tokens = {each.id: each for each in (*remembered[1 - TOKENS_MAX :], copy)}
     return ""
 
 
-def limit_reached(state: "RelayContents", token: JoinToken) -> str:
+def describe_join_token_limit(state: "RelayContents", token: JoinToken) -> str:
     """Return the limit that storing this join token would exceed, as a message, or ""."""
     others = [each for each in state.join_tokens.values() if each.id != token.id]
-    if sum(not _has_ended(each, token.created) for each in others) >= TOKENS_MAX:
+    if sum(not _is_used_or_expired(each, token.created) for each in others) >= TOKENS_MAX:
         return f"there are {TOKENS_MAX} unused join tokens"
     return ""
 
 
-def _has_ended(token: JoinToken, now: int) -> bool:
+def _is_used_or_expired(token: JoinToken, now: int) -> bool:
     return bool(token.used_by) or token.expires <= now

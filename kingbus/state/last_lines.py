@@ -14,7 +14,7 @@ L = TypeVar("L", AuditLine, JournalLine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class LineSizeLimits:
     """The size limits of the audit log or the journal. `bytes_max` is for all lines, which every
     checkpoint contains.
     """
@@ -24,13 +24,13 @@ class Limits:
     bytes_max: int
 
 
-def is_too_long(lines: Iterable[L], limits: Limits) -> bool:
+def has_oversized_line(lines: Iterable[L], limits: LineSizeLimits) -> bool:
     """Return whether any line is longer than `limits.line_bytes_max`."""
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
 def append_within_limits(
-    held: Sequence[L], added: Iterable[L], index: int, limits: Limits
+    held: Sequence[L], added: Iterable[L], index: int, limits: LineSizeLimits
 ) -> Sequence[L]:
     """Append the lines of the log entry `index` to `held`, and return the newest lines that fit the
     limits.

@@ -20,10 +20,10 @@ smaller sets take less than 128 MB.
 """
 # Use the fastest zstd level, because a new binlog file waits for the compression and GTID intervals
 # compress well anyway.
-_LEVEL: Final = 1
+_ZSTD_LEVEL: Final = 1
 
 
-class PackedSets:
+class CompressedGtidSets:
     """The compressed GTID sets and row hashes of closed files, by file ordinal. Any thread may read
     the sets.
     """
@@ -40,12 +40,12 @@ class PackedSets:
         """
         if row.ordinal in self._sets:
             return row
-        self._digests[row.ordinal] = sha256(row_bytes(row)).digest()
+        self._digests[row.ordinal] = sha256(serialize_file_row(row)).digest()
         before, announced = row.previous_gtids, row.start.previous_gtids
         if max(len(before), len(announced)) < PACKED_FROM_BYTES:
             return row
-        packed = zstd.compress(before, _LEVEL)
-        other = None if announced == before else zstd.compress(announced, _LEVEL)
+        packed = zstd.compress(before, _ZSTD_LEVEL)
+        other = None if announced == before else zstd.compress(announced, _ZSTD_LEVEL)
         self._sets[row.ordinal] = packed, other
         bare = FileRow()
         bare.CopyFrom(row)
@@ -86,7 +86,9 @@ class PackedSets:
         """
         known = self._digests.get(row.ordinal)
         if known is None:
-            known = self._digests[row.ordinal] = sha256(row_bytes(self.whole(row))).digest()
+            known = self._digests[row.ordinal] = sha256(
+                serialize_file_row(self.whole(row))
+            ).digest()
         return known
 
     def forget(self, ordinal: int) -> None:
@@ -97,6 +99,6 @@ class PackedSets:
         self._digests.pop(ordinal, None)
 
 
-def row_bytes(row: FileRow) -> bytes:
+def serialize_file_row(row: FileRow) -> bytes:
     """Serialize a file's row deterministically, so that every node gets the same bytes."""
     return row.SerializeToString(deterministic=True)

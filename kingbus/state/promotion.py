@@ -15,28 +15,32 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
 
-BEGUN: Final = "begun"
-SWITCHED: Final = "switched"
+PROMOTION_BEGUN: Final = "begun"
+PROMOTION_SWITCHED: Final = "switched"
 """The candidate has become the relay's source, so the promotion can no longer be called off."""
-DONE: Final = "done"
-CALLING_OFF: Final = "calling-off"
-CALLED_OFF: Final = "called-off"
+PROMOTION_DONE: Final = "done"
+PROMOTION_CALLING_OFF: Final = "calling-off"
+PROMOTION_CALLED_OFF: Final = "called-off"
 
-OPEN: Final = frozenset({BEGUN, SWITCHED, CALLING_OFF})
-_NEXT: Final = {BEGUN: (SWITCHED, CALLING_OFF), SWITCHED: (DONE,), CALLING_OFF: (CALLED_OFF,)}
+OPEN: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED, PROMOTION_CALLING_OFF})
+_ALLOWED_TRANSITIONS: Final = {
+    PROMOTION_BEGUN: (PROMOTION_SWITCHED, PROMOTION_CALLING_OFF),
+    PROMOTION_SWITCHED: (PROMOTION_DONE,),
+    PROMOTION_CALLING_OFF: (PROMOTION_CALLED_OFF,),
+}
 
 
-def open_promotion(choice: SourceChoice | None) -> Promotion | None:
+def get_unfinished_promotion(choice: SourceChoice | None) -> Promotion | None:
     """Return the promotion in progress, or None if the last promotion is done or called off."""
     return choice.promotion if choice is not None and choice.promotion.state in OPEN else None
 
 
-def last_failover(choice: SourceChoice) -> int:
+def get_last_failover_time(choice: SourceChoice) -> int:
     """Return the Unix time at which the last automatic failover completed, or 0 if there has been
     none.
     """
     last = choice.promotion
-    return last.time if last.by_guard and last.state == DONE else last.failed_over_at
+    return last.time if last.by_guard and last.state == PROMOTION_DONE else last.failed_over_at
 
 
 def cool_down_text(seconds: float) -> str:
@@ -56,14 +60,14 @@ def parse_cool_down(obstacle: str) -> int | None:
     return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None
 
 
-def may_follow(state: str, wanted: str) -> bool:
+def is_transition_allowed(state: str, wanted: str) -> bool:
     """Return whether a promotion may move from `state` to `wanted`. Staying is allowed, for
     repeated requests.
     """
-    return wanted == state or wanted in _NEXT.get(state, ())
+    return wanted == state or wanted in _ALLOWED_TRANSITIONS.get(state, ())
 
 
-def after_change(promotion: Promotion, address: str) -> Promotion:
+def update_for_new_source(promotion: Promotion, address: str) -> Promotion:
     """Return the promotion's record after the server at `address` has become the source, for
     whatever reason.
 
@@ -73,6 +77,6 @@ def after_change(promotion: Promotion, address: str) -> Promotion:
     found = Promotion()
     found.CopyFrom(promotion)
     if promotion.state in OPEN:
-        is_meant = promotion.state != CALLING_OFF and promotion.candidate == address
-        found.state = SWITCHED if is_meant else CALLED_OFF
+        is_meant = promotion.state != PROMOTION_CALLING_OFF and promotion.candidate == address
+        found.state = PROMOTION_SWITCHED if is_meant else PROMOTION_CALLED_OFF
     return found

@@ -10,11 +10,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.changes import Changes
-from kingbus.state.contents import RelayContents, copy_of, may_repeat
-from kingbus.state.records import CHANNELS_VERSION, record_of
+from kingbus.state.contents import RelayContents, copy_protobuf_message, may_contain_duplicates
+from kingbus.state.records import CHANNELS_VERSION, build_state_record
 
 # This limit is generous, because a real FORMAT_DESCRIPTION event has only a few hundred bytes.
-DESCRIPTION_BYTES_MAX: Final = 64 << 10
+FORMAT_DESCRIPTION_BYTES_MAX: Final = 64 << 10
 
 
 def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
@@ -24,7 +24,7 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     if purge.channel != state.channel:
         return f"channel {purge.channel} is not served"
     if purge.description:
-        return _apply_cut(state, changes, purge)
+        return _apply_partial_file_purge(state, changes, purge)
     count = 0
     while count < len(state.files) - 1 and state.files[count].last_index < purge.first_index:
         count += 1
@@ -32,11 +32,11 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
         # This also happens, harmlessly, on a node whose log begins later than the other nodes'
         # logs.
         return f"no complete file ends before index {purge.first_index}"
-    drop_files(state, changes, count)
+    drop_oldest_binlog_files(state, changes, count)
     return ""
 
 
-def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
+def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     """Purge the beginning of the binlog file that is still open, or save the current position (the
     mark) for such a purge later.
 
@@ -46,39 +46,39 @@ def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
     if not state.files:
         return "there is no file to cut"
     row = state.files[-1]
-    if len(purge.description) > DESCRIPTION_BYTES_MAX:
+    if len(purge.description) > FORMAT_DESCRIPTION_BYTES_MAX:
         return f"a FORMAT_DESCRIPTION event of {len(purge.description)} bytes"
     if not purge.mark and row.last_index >= purge.first_index:
         mark = state.mark
         if mark is None or mark.index >= purge.first_index:
             return f"index {row.last_index} and later entries must stay"
-        _cut_to(state, changes, mark)
+        _purge_open_file_up_to(state, changes, mark)
         return ""
     if state.open_transaction is not None or state.ends_in_event:
         return "a transaction is open"
     if purge.mark and row.first_index > row.last_index:
         return "nothing is held of the open file"
     # If the file has no data left, only advance its start, so that the log can be compacted.
-    cut = _cut_here(state, purge.description)
+    cut = _build_state_after_cut(state, purge.description)
     if purge.mark:
         state.mark = cut
     else:
-        _cut_to(state, changes, cut)
+        _purge_open_file_up_to(state, changes, cut)
     return ""
 
 
-def _cut_here(state: RelayContents, description: bytes) -> StateRecord:
+def _build_state_after_cut(state: RelayContents, description: bytes) -> StateRecord:
     """Return the relay state as it would be if the open binlog file were purged up to its last
     complete transaction.
 
     The caller stores the result as the state at the file's start.
     """
-    record = record_of(state)
+    record = build_state_record(state)
     record.version = max(record.version, CHANNELS_VERSION)
     record.ClearField("mark")
     record.ClearField("list_changes")
     row = record.file
-    row.repeats = may_repeat(row)
+    row.repeats = may_contain_duplicates(row)
     row.first_index, row.last_index = state.index + 1, state.index
     row.cut_position = state.visible.position
     row.description = description
@@ -89,7 +89,7 @@ def _cut_here(state: RelayContents, description: bytes) -> StateRecord:
     return record
 
 
-def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
+def _purge_open_file_up_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
     row = state.files[-1]
     assert row.ordinal == cut.file.ordinal, "a mark is forgotten with its file"
     changes.deleted_files = [each.ordinal for each in state.files[:-1]]
@@ -108,12 +108,12 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
         changes.visible_moved = True
         if state.open_transaction is None:
             row.last_index = cut.index
-    changes.start = row.ordinal, copy_of(cut)
+    changes.start = row.ordinal, copy_protobuf_message(cut)
     state.list_changes.forget(cut.index + 1)
     state.mark = None
 
 
-def drop_files(state: RelayContents, changes: Changes, count: int) -> None:
+def drop_oldest_binlog_files(state: RelayContents, changes: Changes, count: int) -> None:
     """Drop the `count` oldest binlog files, which must not include the open file.
 
     `gtid_purged` gains the previous GTIDs of the first remaining file, and keeps any later gaps.

@@ -21,26 +21,26 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.accounts import key_of
+from kingbus.state.accounts import get_user_account_key
 from kingbus.state.audit import AUDIT_VERSION
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import (
-    CHOICE_VERSION,
-    FALLING_VERSION,
-    IDENTITY_VERSION,
-    KEPT_FILES_VERSION,
-    NAME_RUNS_VERSION,
+    CLUSTER_IDENTITY_VERSION,
+    FILE_NAME_RANGES_VERSION,
+    GAP_KEEPS_FILES_VERSION,
+    OUT_OF_ORDER_GTIDS_VERSION,
+    SOURCE_CHOICE_VERSION,
+    min_version_for_journal,
+    min_version_for_source_choice,
+    min_version_for_user,
     version_needed,
-    version_of_choice,
-    version_of_lines,
-    version_of_user,
 )
-from kingbus.state.contents import RelayContents, copy_of
+from kingbus.state.contents import RelayContents, copy_protobuf_message
 from kingbus.state.divergence import DifferingSources
-from kingbus.state.packed_sets import row_bytes
-from kingbus.state.start_lists import ListChanges, leave_out_lists
-from kingbus.state.used_names import NameRun, UsedNames
+from kingbus.state.packed_sets import serialize_file_row
+from kingbus.state.start_lists import ConfigChangeHistory, strip_configuration_lists
+from kingbus.state.used_names import NameRun, UsedBinlogNames
 
 STATE_VERSION: Final = 16
 """The highest version that this program reads. A record has the lowest version that describes its
@@ -52,11 +52,11 @@ binlog file that is partly purged or marked for a partial purge.
 """
 BACKUPS_VERSION: Final = 5
 """The version of a state record that has registered backups."""
-TOKENS_VERSION: Final = 6
+JOIN_TOKENS_VERSION: Final = 6
 """The version of a state record that has join tokens."""
-REMOVED_VERSION: Final = 8
+REMOVED_CHANNELS_VERSION: Final = 8
 """The version of a state record that has removed channels."""
-RECEIVED_VERSION: Final = 4
+RECEIVE_TIMES_VERSION: Final = 4
 """The version of a state record that has the times at which binlog files were received."""
 DIGEST_BY_FILE_VERSION: Final = 4
 """Once all members have this version, the state's hash is built from one cached hash for each
@@ -70,21 +70,21 @@ class UnknownStateVersionError(KingbusError):
     hint = "Run the version that wrote it, or a later one."
 
 
-def record_of(state: RelayContents) -> StateRecord:
+def build_state_record(state: RelayContents) -> StateRecord:
     """Build a record of the relay state, without the closed files, which have their own rows."""
     is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
-    record = _record_of_start(state)
+    record = _build_file_start_record(state)
     if is_cut:
         record.version = max(record.version, CHANNELS_VERSION)
     if state.files and state.files[-1].last_received:
-        record.version = max(record.version, RECEIVED_VERSION)
+        record.version = max(record.version, RECEIVE_TIMES_VERSION)
     record.executed = state.executed.encode()
     record.purged = state.purged.encode()
     record.visible_index = state.visible.index
     record.visible_packets = state.visible.packets
     record.visible_position = state.visible.position
     record.first_file = state.first_file
-    _list_names(record, state, before=state.names_used.count + 1)
+    _add_file_names_to_record(record, state, before=state.names_used.count + 1)
     record.list_changes.extend(state.list_changes)
     if state.last_transaction is not None:
         record.last_transaction.CopyFrom(state.last_transaction)
@@ -95,15 +95,15 @@ def record_of(state: RelayContents) -> StateRecord:
     return record
 
 
-def _list_names(record: StateRecord, state: RelayContents, *, before: int) -> None:
+def _add_file_names_to_record(record: StateRecord, state: RelayContents, *, before: int) -> None:
     """Add the names of the binlog files before the ordinal `before` to a record.
 
     Once the state stores names as runs, a record of an earlier index gets runs too, because every
     member can read runs by then.
     """
-    runs = state.names_used.runs_before(before)
+    runs = state.names_used.list_name_ranges_before(before)
     if state.packs_names:
-        record.version = max(record.version, NAME_RUNS_VERSION)
+        record.version = max(record.version, FILE_NAME_RANGES_VERSION)
         for run in runs:
             record.name_runs.add(first=run.first, length=run.length, epoch=run.epoch)
         return
@@ -112,15 +112,15 @@ def _list_names(record: StateRecord, state: RelayContents, *, before: int) -> No
         record.name_epochs.extend([run.epoch] * run.length)
 
 
-def _used_names_from_record(record: StateRecord) -> UsedNames:
+def _used_names_from_record(record: StateRecord) -> UsedBinlogNames:
     if record.name_runs:
         runs = (NameRun(run.first, run.length, run.epoch) for run in record.name_runs)
-        return UsedNames.from_runs(runs)
+        return UsedBinlogNames.from_runs(runs)
     epochs = record.name_epochs or [0] * len(record.names_used)
-    return UsedNames(zip(record.names_used, epochs, strict=True))
+    return UsedBinlogNames(zip(record.names_used, epochs, strict=True))
 
 
-def _record_of_start(state: RelayContents) -> StateRecord:
+def _build_file_start_record(state: RelayContents) -> StateRecord:
     """Build the part of the relay state that is saved at the start of each binlog file. The part
     has no GTID sets and no list of files.
     """
@@ -153,12 +153,12 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         restored_given_up=state.restored_given_up.encode() if state.restored_given_up else b"",
         channels=[Channel(number=n, name=name) for name, n in state.channels.items()],
         removed_channels=state.removed_channels,
-        backups=_backup_notes(state),
+        backups=_encode_backup_records(state),
         join_tokens=[state.join_tokens[token] for token in sorted(state.join_tokens)],
     )
 
 
-def _backup_notes(state: RelayContents) -> list[BackupNote]:
+def _encode_backup_records(state: RelayContents) -> list[BackupNote]:
     return [state.backups[name].note(name) for name in sorted(state.backups)]
 
 
@@ -170,7 +170,7 @@ def _source_to_store(state: RelayContents) -> ReceiverSession | None:
     """
     if state.source is None or not state.differing:
         return state.source
-    stored = copy_of(state.source)
+    stored = copy_protobuf_message(state.source)
     stored.differing.extend(state.differing.records())
     return stored
 
@@ -188,33 +188,33 @@ def _version_needed(state: RelayContents) -> int:
         *(Command(member_attributes=each) for each in state.members.values()),
     ]
     needed = [version_needed(each) for each in commands]
-    needed += map(version_of_user, state.users.values())
+    needed += map(min_version_for_user, state.users.values())
     if state.differing:
         needed.append(4)
     if state.choice is not None:
-        needed.append(version_of_choice(state.choice))
+        needed.append(min_version_for_source_choice(state.choice))
     if state.restored_given_up:
-        needed.append(CHOICE_VERSION)
+        needed.append(SOURCE_CHOICE_VERSION)
     if state.packs_names:
-        needed.append(NAME_RUNS_VERSION)
+        needed.append(FILE_NAME_RANGES_VERSION)
     if state.fallen:
-        needed.append(FALLING_VERSION)
+        needed.append(OUT_OF_ORDER_GTIDS_VERSION)
     if state.drawn_identity:
-        needed.append(IDENTITY_VERSION)
+        needed.append(CLUSTER_IDENTITY_VERSION)
     if state.backups:
         needed.append(BACKUPS_VERSION)
     if state.join_tokens:
-        needed.append(TOKENS_VERSION)
+        needed.append(JOIN_TOKENS_VERSION)
     if state.channel or state.channels:
         needed.append(CHANNELS_VERSION)
     if state.removed_channels is not None:
-        needed.append(REMOVED_VERSION)
+        needed.append(REMOVED_CHANNELS_VERSION)
     if state.accepted_gap:
-        needed.append(KEPT_FILES_VERSION if state.gap_keeps_files else 2)
+        needed.append(GAP_KEEPS_FILES_VERSION if state.gap_keeps_files else 2)
     return max(needed)
 
 
-def with_lines(
+def add_audit_and_journal_lines(
     record: StateRecord, audit: Iterable[AuditLine], journal: Iterable[JournalLine]
 ) -> StateRecord:
     """Add audit and journal lines to a state record, raise its version as needed, and return it."""
@@ -223,11 +223,11 @@ def with_lines(
     if record.audit:
         record.version = max(record.version, AUDIT_VERSION)
     if record.journal:
-        record.version = max(record.version, version_of_lines(record.journal))
+        record.version = max(record.version, min_version_for_journal(record.journal))
     return record
 
 
-def start_before(state: RelayContents, index: int) -> tuple[int, StateRecord]:
+def build_next_file_start(state: RelayContents, index: int) -> tuple[int, StateRecord]:
     """Return the ordinal of the binlog file that is about to begin, and the state to store for its
     start.
 
@@ -235,10 +235,10 @@ def start_before(state: RelayContents, index: int) -> tuple[int, StateRecord]:
     """
     assert state.open_transaction is None
     assert not state.ends_in_event
-    record = _record_of_start(state)
+    record = _build_file_start_record(state)
     record.index = index
     record.first_file = state.names_used.count + 1
-    leave_out_lists(record)
+    strip_configuration_lists(record)
     state.list_changes.begin_file()
     return record.first_file, record
 
@@ -250,12 +250,12 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
     """
     first = state.files[0]
     assert start.first_file == first.ordinal, (start.first_file, first.ordinal)
-    whole = copy_of(start)
+    whole = copy_protobuf_message(start)
     if state.cluster_key is not None:
         # Use the current cluster key, because a node that starts from this state may never have had
         # the old key.
         whole.cluster_key.CopyFrom(state.cluster_key)
-    leave_out_removed(whole, state)
+    drop_removed_channels(whole, state)
     if first.cut_position:
         # Return the stored state as it is, because a state that was saved for a partial purge of a
         # file is already complete.
@@ -265,14 +265,14 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         users=state.users,
         servers=state.servers,
         members=state.members,
-        backups={note.name: note for note in _backup_notes(state)},
+        backups={note.name: note for note in _encode_backup_records(state)},
     )
     whole.executed = whole.purged = first.previous_gtids
-    _list_names(whole, state, before=first.ordinal)
+    _add_file_names_to_record(whole, state, before=first.ordinal)
     return whole
 
 
-def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
+def drop_removed_channels(start: StateRecord, state: RelayContents) -> None:
     """Remove from the saved state `start` the replication channels that were removed later, because
     the Raft log has only part of their entries.
     """
@@ -286,9 +286,9 @@ def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
     # A saved state that is stored without its lists of users, servers, members and backups keeps
     # its real version in `whole_version`.
     if start.whole_version:
-        start.whole_version = max(start.whole_version, REMOVED_VERSION)
+        start.whole_version = max(start.whole_version, REMOVED_CHANNELS_VERSION)
     else:
-        start.version = max(start.version, REMOVED_VERSION)
+        start.version = max(start.version, REMOVED_CHANNELS_VERSION)
 
 
 def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow]) -> None:
@@ -307,25 +307,27 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.session = record.session
     state.next_sequence = record.next_sequence
     state.epoch = record.epoch
-    state.source = copy_of(record.source) if record.HasField("source") else None
+    state.source = copy_protobuf_message(record.source) if record.HasField("source") else None
     if record.HasField("source_config"):
-        state.source_config = copy_of(record.source_config)
-    state.choice = copy_of(record.choice) if record.HasField("choice") else None
-    state.servers = {server.member_id: copy_of(server) for server in record.servers}
-    state.members = {member.member_id: copy_of(member) for member in record.members}
-    state.users = {key_of(user): copy_of(user) for user in record.users}
+        state.source_config = copy_protobuf_message(record.source_config)
+    state.choice = copy_protobuf_message(record.choice) if record.HasField("choice") else None
+    state.servers = {server.member_id: copy_protobuf_message(server) for server in record.servers}
+    state.members = {member.member_id: copy_protobuf_message(member) for member in record.members}
+    state.users = {get_user_account_key(user): copy_protobuf_message(user) for user in record.users}
     state.drawn_identity = record.drawn_identity
-    state.cluster_key = copy_of(record.cluster_key) if record.HasField("cluster_key") else None
+    state.cluster_key = (
+        copy_protobuf_message(record.cluster_key) if record.HasField("cluster_key") else None
+    )
     if record.HasField("server_certificate"):
-        state.server_certificate = copy_of(record.server_certificate)
-    state.peer_tls = copy_of(record.peer_tls) if record.HasField("peer_tls") else None
+        state.server_certificate = copy_protobuf_message(record.server_certificate)
+    state.peer_tls = copy_protobuf_message(record.peer_tls) if record.HasField("peer_tls") else None
     state.channels = {each.name: each.number for each in record.channels}
     if record.HasField("removed_channels"):
-        state.removed_channels = copy_of(record.removed_channels)
-    state.audit = tuple(map(copy_of, record.audit))
-    state.journal = tuple(map(copy_of, record.journal))
+        state.removed_channels = copy_protobuf_message(record.removed_channels)
+    state.audit = tuple(map(copy_protobuf_message, record.audit))
+    state.journal = tuple(map(copy_protobuf_message, record.journal))
     state.backups = {note.name: Backup.of(note) for note in record.backups}
-    state.join_tokens = {token.id: copy_of(token) for token in record.join_tokens}
+    state.join_tokens = {token.id: copy_protobuf_message(token) for token in record.join_tokens}
     state.source_uuids = list(record.source_uuids)
     state.last_event_time = record.last_event_time
     if record.accepted_gap:
@@ -336,18 +338,20 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     if state.source is not None:
         state.differing = DifferingSources(state.source.differing)
         state.source.ClearField("differing")
-    state.list_changes = ListChanges(record.list_changes)
+    state.list_changes = ConfigChangeHistory(record.list_changes)
     state.ends_in_event = record.ends_in_event
     state.first_file = record.first_file
     state.names_used = _used_names_from_record(record)
     state.packs_names = record.packs_names
-    state.last_gtid_run = copy_of(record.last_gtid) if record.HasField("last_gtid") else None
+    state.last_gtid_run = (
+        copy_protobuf_message(record.last_gtid) if record.HasField("last_gtid") else None
+    )
     if record.HasField("last_transaction"):
-        state.last_transaction = copy_of(record.last_transaction)
+        state.last_transaction = copy_protobuf_message(record.last_transaction)
     if record.HasField("mark"):
-        state.mark = copy_of(record.mark)
+        state.mark = copy_protobuf_message(record.mark)
     if record.HasField("open_transaction"):
-        state.open_transaction = copy_of(record.open_transaction)
+        state.open_transaction = copy_protobuf_message(record.open_transaction)
     if record.HasField("file"):
         _restore_files(state, record, files)
     state.check()
@@ -355,9 +359,13 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
 
 def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[FileRow]) -> None:
     last = record.file.ordinal
-    kept = [copy_of(row) for row in files if record.first_file <= row.ordinal < last]
+    kept = [copy_protobuf_message(row) for row in files if record.first_file <= row.ordinal < last]
     kept.sort(key=lambda row: row.ordinal)
-    state.files = [*kept[:1], *map(state.packed_sets.pack, kept[1:]), copy_of(record.file)]
+    state.files = [
+        *kept[:1],
+        *map(state.packed_sets.pack, kept[1:]),
+        copy_protobuf_message(record.file),
+    ]
     assert [row.ordinal for row in state.files] == list(range(record.first_file, last + 1)), (
         "the file index has a row for every file of the relay state"
     )
@@ -372,9 +380,9 @@ def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[Fi
     )
 
 
-def digest_of(state: RelayContents) -> str:
+def hash_relay_state(state: RelayContents) -> str:
     """Hash the relay state. All nodes must get the same hash at the same log index."""
-    record = record_of(state)
+    record = build_state_record(state)
     # Leave the history of configuration changes out of the hash, because nodes may record these
     # changes at different times.
     record.ClearField("list_changes")
@@ -383,6 +391,8 @@ def digest_of(state: RelayContents) -> str:
     is_by_file = min(versions, default=0) >= DIGEST_BY_FILE_VERSION
     for row in state.files[:-1]:
         whole.update(
-            state.packed_sets.digest(row) if is_by_file else row_bytes(state.whole_row(row))
+            state.packed_sets.digest(row)
+            if is_by_file
+            else serialize_file_row(state.get_row_with_gtid_sets(row))
         )
     return whole.hexdigest()

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from kingbus.pb.command_pb2 import User
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 
 
 def recoveries(users: Mapping[str, User]) -> Iterator[User]:
@@ -12,9 +12,9 @@ def recoveries(users: Mapping[str, User]) -> Iterator[User]:
     return (users[name] for name in sorted(users) if users[name].HasField("end"))
 
 
-def needs_of_recoveries(
+def list_recovery_retention_needs(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
-) -> Iterator[Need]:
+) -> Iterator[ReplicaRetentionNeed]:
     """Yield, for each point-in-time recovery of this replication channel, a request to keep all
     binlog files from the oldest on.
 
@@ -23,7 +23,7 @@ def needs_of_recoveries(
     """
     for user in recoveries(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:
-            yield Need(
+            yield ReplicaRetentionNeed(
                 replica=user.name,
                 index=files[0].first_index,
                 seen_seconds_ago=0.0,

@@ -31,30 +31,36 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.audit import apply_audit
 from kingbus.state.backup_notes import apply_backup_note
-from kingbus.state.batches import apply_batch, apply_skip
+from kingbus.state.batches import apply_batch, apply_source_skip
 from kingbus.state.changes import ALREADY_APPLIED, Changes
-from kingbus.state.command import KEPT_FILES_VERSION
+from kingbus.state.command import GAP_KEEPS_FILES_VERSION
 from kingbus.state.configuration import (
     apply_certificate,
-    apply_channel,
+    apply_channel_creation,
     apply_channel_removal,
+    apply_cluster_identity,
     apply_cluster_key,
-    apply_identity,
-    apply_member,
+    apply_member_attributes,
     apply_peer_tls,
-    apply_server,
-    apply_users,
+    apply_server_config,
+    apply_user_changes,
 )
 from kingbus.state.contents import RelayContents
 from kingbus.state.join_tokens import apply_join_token
 from kingbus.state.journal import apply_journal
 from kingbus.state.last_lines import until
 from kingbus.state.purges import apply_purge
-from kingbus.state.records import at_start, digest_of, record_of, restore, with_lines
+from kingbus.state.records import (
+    add_audit_and_journal_lines,
+    at_start,
+    build_state_record,
+    hash_relay_state,
+    restore,
+)
 from kingbus.state.sessions import (
     apply_accept_gap,
     apply_history_differs,
-    apply_session,
+    apply_receiver_session,
     apply_source_choice,
     apply_source_config,
     apply_source_settings,
@@ -80,9 +86,9 @@ class RelayState(RelayContents):
             case "event_batch":
                 reason = apply_batch(self, changes, command.event_batch, packet_bytes)
             case "source_skip":
-                reason = apply_skip(self, changes, command.source_skip)
+                reason = apply_source_skip(self, changes, command.source_skip)
             case "receiver_session":
-                reason = apply_session(self, changes, command.receiver_session)
+                reason = apply_receiver_session(self, changes, command.receiver_session)
             case "source_settings":
                 reason = apply_source_settings(self, command.source_settings)
             case "source_config":
@@ -95,24 +101,24 @@ class RelayState(RelayContents):
                 self.packs_names = True
                 reason = ""
             case "server_config" if command.server_config.channel == self.channel:
-                apply_server(self, command.server_config)
+                apply_server_config(self, command.server_config)
                 reason = ""
             case "member_attributes" if not self.channel:
-                apply_member(self, command.member_attributes)
+                apply_member_attributes(self, command.member_attributes)
                 reason = ""
             case "user_changes" if not self.channel:
-                apply_users(self, command.user_changes)
+                apply_user_changes(self, command.user_changes)
                 reason = ""
             case "accept_gap":
                 reason = apply_accept_gap(self, changes, command.accept_gap)
             case "history_differs":
                 reason = apply_history_differs(self, changes, command.history_differs)
             case "channel" if not self.channel:
-                reason = apply_channel(self, command.channel)
+                reason = apply_channel_creation(self, command.channel)
             case "channel_removal" if not self.channel:
                 reason = apply_channel_removal(self, changes, command.channel_removal)
             case "drawn_identity" if not self.channel:
-                reason = apply_identity(self, command.drawn_identity)
+                reason = apply_cluster_identity(self, command.drawn_identity)
             case "cluster_key" if not self.channel:
                 reason = apply_cluster_key(self, command.cluster_key)
             case "server_certificate" if not self.channel:
@@ -151,10 +157,10 @@ class RelayState(RelayContents):
         """Serialize this relay state into a record that can be saved. Closed binlog files are left
         out, because they have their own database rows.
         """
-        record = record_of(self)
+        record = build_state_record(self)
         if any(row.missing_before for row in self.files):
-            record.version = max(record.version, KEPT_FILES_VERSION)
-        return with_lines(record, self.audit, self.journal)
+            record.version = max(record.version, GAP_KEEPS_FILES_VERSION)
+        return add_audit_and_journal_lines(record, self.audit, self.journal)
 
     @classmethod
     def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> "RelayState":
@@ -174,8 +180,8 @@ class RelayState(RelayContents):
         The result knows nothing before that file: all GTIDs executed until then count as purged.
         """
         audit, journal = until(self.audit, start.index), until(self.journal, start.index)
-        return with_lines(at_start(self, start), audit, journal)
+        return add_audit_and_journal_lines(at_start(self, start), audit, journal)
 
     def digest(self) -> str:
         """Hash this state. All nodes must get the same hash at the same log index."""
-        return digest_of(self)
+        return hash_relay_state(self)

@@ -26,45 +26,48 @@ from typing import Final
 from kingbus.inputs.units import format_size
 from kingbus.pb.record_pb2 import FileRow
 
-INDEX_BYTES: Final = 64 << 20
-INDEX_SHARE: Final = 0.02
+STATE_DATABASE_BASE_BYTES: Final = 64 << 20
+STATE_DATABASE_SPACE_FRACTION: Final = 0.02
 """This fraction of the configured disk space (`reserve-data-size`) is set aside for the state
-database, on top of `INDEX_BYTES`. The total is at most a quarter of that space.
+database, on top of `STATE_DATABASE_BASE_BYTES`. The total is at most a quarter of that space.
 """
-MEASURED_BYTES_MIN: Final = 256 << 20
+EXTRAPOLATION_LOG_BYTES_MIN: Final = 256 << 20
 """The database's growth is only extrapolated from a log of at least this size. With a smaller log,
 the database consists mostly of its buffers.
 """
-SEGMENTS_MIN: Final = 4
+SEGMENTS_IN_RESERVE_MIN: Final = 4
 """The Raft log's segment files are made smaller if necessary, so that this many fit into the log's
 share of `reserve-data-size`. Two of these segments cannot be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
-DRIFT_SECONDS_MAX: Final = 1.0
+CLOCK_DRIFT_SECONDS_MAX: Final = 1.0
 """The wall clock may gain this much on the monotonic clock between two checks. A larger gain is a
 jump.
 """
-JUMP_SECONDS_MIN: Final = 3600.0
+CLOCK_JUMP_SETTLE_SECONDS_MIN: Final = 3600.0
 """A forward jump of the wall clock must last this long before it counts for the age of files."""
-FILES_MIN: Final = 3
+BINLOGS_IN_RESERVE_MIN: Final = 3
 """The configured disk space (`reserve-data-size`) should hold this many of the source's binlog
 files: one open, one being read, and one to purge.
 """
 
 
-def index_share(reserve_bytes: int) -> int:
+def compute_database_budget(reserve_bytes: int) -> int:
     """Return how many bytes of the configured disk space (`reserve-data-size`) are set aside for
     the state database, even while it needs less.
     """
-    return min(INDEX_BYTES + int(reserve_bytes * INDEX_SHARE), reserve_bytes // 4)
+    return min(
+        STATE_DATABASE_BASE_BYTES + int(reserve_bytes * STATE_DATABASE_SPACE_FRACTION),
+        reserve_bytes // 4,
+    )
 
 
-def segment_bytes_within(reserve_bytes: int, configured: int) -> int:
+def limit_segment_size(reserve_bytes: int, configured: int) -> int:
     """Return the configured size of a Raft log segment, reduced if necessary so that several
     segments fit into `reserve-data-size`.
     """
-    room = reserve_bytes - index_share(reserve_bytes)
-    return max(min(configured, room // SEGMENTS_MIN), min(configured, SEGMENT_BYTES_MIN))
+    room = reserve_bytes - compute_database_budget(reserve_bytes)
+    return max(min(configured, room // SEGMENTS_IN_RESERVE_MIN), min(configured, SEGMENT_BYTES_MIN))
 
 
 def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
@@ -75,7 +78,7 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
     the smallest value.
     """
     smallest = min(filter(None, reserves.values()), default=0)
-    if not 0 < smallest < FILES_MIN * max_binlog_size:
+    if not 0 < smallest < BINLOGS_IN_RESERVE_MIN * max_binlog_size:
         return ""
     names = sorted(name for name, each in reserves.items() if each == smallest)
     size = format_size(smallest)
@@ -83,7 +86,7 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
     if smallest < max(reserves.values()):
         which = f"the smallest reserve-data-size ({size}, on {', '.join(names)})"
     return (
-        f"{which} is less than {FILES_MIN} x the source's max_binlog_size "
+        f"{which} is less than {BINLOGS_IN_RESERVE_MIN} x the source's max_binlog_size "
         f"({format_size(max_binlog_size)}): the open file is never purged"
     )
 
@@ -117,18 +120,18 @@ class Usage:
         return max(0, self.reserve_bytes - self.index_bytes - 2 * self.segment_bytes)
 
     @property
-    def final_target(self) -> int:
+    def projected_log_capacity(self) -> int:
         """The bytes of Raft log that are expected to fit once `reserve-data-size` is used up,
         allowing for the database growing with the log.
         """
         held = sum(self.sizes)
-        if held < MEASURED_BYTES_MIN:
+        if held < EXTRAPOLATION_LOG_BYTES_MIN:
             return self.target
         room = max(0, self.reserve_bytes - 2 * self.segment_bytes)
         return min(self.target, room * held // (held + self.index_used))
 
     @property
-    def packed_share(self) -> float:
+    def size_ratio_after_packing(self) -> float:
         """The fraction of newly written log bytes that remains after segments are rewritten in
         compact (packed) form.
 
@@ -139,22 +142,24 @@ class Usage:
         shares = [size / (size + self.saved[start]) for start, size in last if start in self.saved]
         return shares[-1] if shares else 1.0
 
-    def written_from(self, index: int) -> int:
+    def count_unpacked_bytes_from(self, index: int) -> int:
         """Return the size of the segment with Raft log entry `index` and all later segments, as
         written before any compaction.
         """
         at = max(0, bisect_right(self.starts, index) - 1)
-        return self.held_from(index) + sum(self.saved.get(each, 0) for each in self.starts[at:])
+        return self.count_retained_bytes_from(index) + sum(
+            self.saved.get(each, 0) for each in self.starts[at:]
+        )
 
     @property
-    def footprint(self) -> int:
+    def allocated_disk_bytes(self) -> int:
         """The disk space of the log, counting the active and the preallocated segment at full
         size.
         """
         closed = sum(self.sizes[:-1])
         return closed + max(self.sizes[-1], self.segment_bytes) + self.segment_bytes
 
-    def held_from(self, index: int) -> int:
+    def count_retained_bytes_from(self, index: int) -> int:
         """Return the bytes that must stay while entry `index` is kept: its segment and all later
         segments.
         """
@@ -175,11 +180,11 @@ class Usage:
         """
         return list(accumulate(reversed(self.sizes)))
 
-    def until_purged(self, index: int) -> int:
+    def bytes_until_purge(self, index: int) -> int:
         """Return the bytes that can still be written before the file that begins at entry `index`
         is purged.
         """
-        return max(0, self.target - self.held_from(index))
+        return max(0, self.target - self.count_retained_bytes_from(index))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,7 +199,7 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Need:
+class ReplicaRetentionNeed:
     """The oldest binlog file that a replica still needs, given by `index`, the Raft log entry with
     which that file begins.
 
@@ -227,7 +232,7 @@ class Decision:
     is_too_large: bool = False
 
 
-def received_by(files: Sequence[FileRow], now: float) -> list[float]:
+def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[float]:
     """Estimate when each binlog file was completely received, in seconds since 1970.
 
     An estimate may be too early. A file without a recorded time (from an earlier version) or with a
@@ -260,11 +265,11 @@ class RetentionClock:
         `steady`.
         """
         ahead = clock - steady
-        if self._ahead == -inf or ahead <= self._ahead + DRIFT_SECONDS_MAX:
+        if self._ahead == -inf or ahead <= self._ahead + CLOCK_DRIFT_SECONDS_MAX:
             self._jumped_at = None
         else:
             self._jumped_at = steady if self._jumped_at is None else self._jumped_at
-            if steady - self._jumped_at < JUMP_SECONDS_MIN:
+            if steady - self._jumped_at < CLOCK_JUMP_SETTLE_SECONDS_MIN:
                 return steady + self._ahead
             self._jumped_at = None
         self._ahead = ahead
@@ -276,7 +281,7 @@ def decide(
     *,
     reserve_index: int,
     policy: Policy,
-    needs: Iterable[Need] = (),
+    needs: Iterable[ReplicaRetentionNeed] = (),
     now: float = 0.0,
 ) -> Decision:
     """Decide which binlog files to purge, given the disk space of all nodes, the retention policy
@@ -296,7 +301,7 @@ def decide(
         waited_for = [each for each in needs if each.seen_seconds_ago <= policy.replica_seconds]
         by_age = min(by_age, _count_unneeded_files(starts, waited_for))
     count = min(max(by_reserve, by_age), open_file)
-    return _decision(
+    return _build_purge_decision(
         files,
         count,
         "reserve" if count <= by_reserve else "age",
@@ -309,11 +314,16 @@ def _count_expired_files(files: Sequence[FileRow], policy: Policy, now: float) -
     if policy.keep_seconds is None:
         return 0
     most = len(files) - max(policy.files_min, 1)
-    return bisect_left(received_by(files, now), now - policy.keep_seconds, 0, max(most, 0))
+    return bisect_left(
+        estimate_file_receive_times(files, now), now - policy.keep_seconds, 0, max(most, 0)
+    )
 
 
 def purge_to(
-    files: Sequence[FileRow], target: FileRow, needs: Iterable[Need], attached_seconds: float
+    files: Sequence[FileRow],
+    target: FileRow,
+    needs: Iterable[ReplicaRetentionNeed],
+    attached_seconds: float,
 ) -> Decision:
     """Decide a manual purge of all files before `target`. As in MySQL, files that are being read
     stay.
@@ -326,28 +336,31 @@ def purge_to(
 def purge_before(
     files: Sequence[FileRow],
     time: float,
-    needs: Iterable[Need],
+    needs: Iterable[ReplicaRetentionNeed],
     attached_seconds: float,
     *,
     now: float,
 ) -> Decision:
     """Decide a manual purge of the files that were completely received before `time`."""
-    count = bisect_left(received_by(files, now), time, 0, max(len(files) - 1, 0))
+    count = bisect_left(estimate_file_receive_times(files, now), time, 0, max(len(files) - 1, 0))
     return _decide_manual_purge(files, count, needs, attached_seconds)
 
 
 def _decide_manual_purge(
-    files: Sequence[FileRow], count: int, needs: Iterable[Need], attached_seconds: float
+    files: Sequence[FileRow],
+    count: int,
+    needs: Iterable[ReplicaRetentionNeed],
+    attached_seconds: float,
 ) -> Decision:
     if not files:
         return Decision()
     needs = list(needs)
     attached = [each for each in needs if each.seen_seconds_ago <= attached_seconds]
     held = _count_unneeded_files([row.first_index for row in files], attached)
-    return _decision(files, min(count, held), "by hand", needs)
+    return _build_purge_decision(files, min(count, held), "by hand", needs)
 
 
-def _count_unneeded_files(starts: Sequence[int], needs: Iterable[Need]) -> int:
+def _count_unneeded_files(starts: Sequence[int], needs: Iterable[ReplicaRetentionNeed]) -> int:
     """Count the oldest files that no replica needs. The result is all files if no replica needs any
     of them.
     """
@@ -355,11 +368,11 @@ def _count_unneeded_files(starts: Sequence[int], needs: Iterable[Need]) -> int:
     return min(counts, default=len(starts))
 
 
-def _decision(
+def _build_purge_decision(
     files: Sequence[FileRow],
     count: int,
     reason: str,
-    needs: Iterable[Need],
+    needs: Iterable[ReplicaRetentionNeed],
     *,
     is_too_large: bool = False,
 ) -> Decision:

@@ -14,21 +14,21 @@ from bisect import bisect_left
 from typing import Final, NamedTuple
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.used_names import UsedNames
+from kingbus.state.used_names import UsedBinlogNames
 
-BLOCK: Final = 1_000_000
+FILE_NUMBERS_PER_BLOCK: Final = 1_000_000
 """Binlog files are renumbered for CDC clients so that their names always sort upwards, and each new
 source gets a block of this many file numbers. A source with higher numbers takes several blocks.
 """
-FIRST_BLOCK: Final = 100
+FIRST_RENUMBERED_BLOCK: Final = 100
 """The first block of numbers for binlog files that are renumbered after a change of source. It
 gives numbers of nine digits, which are far above a source's own numbers and still fit a 32-bit
 integer.
 """
-_DIGITS_MAX: Final = 18
+_FILE_NUMBER_DIGITS_MAX: Final = 18
 
 
-class _Run(NamedTuple):
+class _RenumberedFileRange(NamedTuple):
     """A range of consecutive binlog files that are renumbered for CDC clients by adding `offset` to
     their numbers. With an offset of 0, the files keep their names.
     """
@@ -38,19 +38,19 @@ class _Run(NamedTuple):
     stem: str
 
 
-_NO_RUN: Final = _Run(0, 0, "")
+_EMPTY_FILE_RANGE: Final = _RenumberedFileRange(0, 0, "")
 
 
-class RisingNames:
+class MonotonicFileNames:
     """Gives each binlog file in `used` a second name that always sorts upwards, even after a change
     of source.
 
     Clients that order positions by file name need such names. `used` may keep growing.
     """
 
-    def __init__(self, used: UsedNames) -> None:
+    def __init__(self, used: UsedBinlogNames) -> None:
         self.used = used
-        self._starts: list[tuple[_Run, int]] = []
+        self._starts: list[tuple[_RenumberedFileRange, int]] = []
         """For each range of consecutively numbered binlog files, this list holds how the range is
         renumbered and the new number of its first file.
         """
@@ -59,32 +59,36 @@ class RisingNames:
         """Return the renumbered name of a stored or purged binlog file, which sorts after the names
         of all earlier files.
         """
-        return _name_in(self._at(file.ordinal)[0], file.served_name)
+        return _format_renumbered_name(self._look_up_file_number(file.ordinal)[0], file.served_name)
 
     def after(self, file: FileRow, served_name: str) -> str:
         """Return the renumbered, always ascending name of the binlog file that the ROTATE event at
         the end of `file` announces.
         """
-        return _name_in(self._run_after(file.ordinal, file.epoch, served_name), served_name)
+        return _format_renumbered_name(
+            self._choose_next_file_range(file.ordinal, file.epoch, served_name), served_name
+        )
 
     def at_source(self, epoch: int, name: str) -> str:
         """Return the renumbered, always ascending name that the current source's binlog file `name`
         has, or will get once it is received in `epoch`.
         """
-        run, last = self._at(self.used.count)
-        if run.epoch != epoch or _split(name)[1] + run.offset > last:
-            run = self._run_after(self.used.count, epoch, name)
-        return _name_in(run, name)
+        run, last = self._look_up_file_number(self.used.count)
+        if run.epoch != epoch or _split_file_name(name)[1] + run.offset > last:
+            run = self._choose_next_file_range(self.used.count, epoch, name)
+        return _format_renumbered_name(run, name)
 
     def ordinal(self, name: str) -> int:
         """Return the ordinal of the binlog file with this renumbered name, or 0 if there is no such
         file or it was not renumbered.
         """
-        stem, number = _split(name)
-        if number < FIRST_BLOCK * BLOCK:
+        stem, number = _split_file_name(name)
+        if number < FIRST_RENUMBERED_BLOCK * FILE_NUMBERS_PER_BLOCK:
             return 0
-        at = bisect_left(range(self.used.count), number, key=lambda each: self._at(each)[1])
-        run, found = self._at(at)
+        at = bisect_left(
+            range(self.used.count), number, key=lambda each: self._look_up_file_number(each)[1]
+        )
+        run, found = self._look_up_file_number(at)
         return at if run.offset and (run.stem, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
@@ -98,26 +102,31 @@ class RisingNames:
         """Return whether a client that uses renumbered file names could mistake this binlog file's
         ordinary name for a file of the first source that never arrived.
         """
-        run, (stem, number) = self._at(file.ordinal)[0], _split(file.served_name)
+        run, (stem, number) = (
+            self._look_up_file_number(file.ordinal)[0],
+            _split_file_name(file.served_name),
+        )
         if not run.offset or stem != run.stem:
             return False
         ordinals = range(file.ordinal)
-        first_renamed = bisect_left(ordinals, 1, key=lambda each: self._at(each)[0].offset)
-        return number > self._at(first_renamed - 1)[1]
+        first_renamed = bisect_left(
+            ordinals, 1, key=lambda each: self._look_up_file_number(each)[0].offset
+        )
+        return number > self._look_up_file_number(first_renamed - 1)[1]
 
-    def _at(self, ordinal: int) -> tuple[_Run, int]:
+    def _look_up_file_number(self, ordinal: int) -> tuple[_RenumberedFileRange, int]:
         """Return how the binlog file with this ordinal is renumbered, and its new number. Ordinal 0
         stands for the time before the first file.
         """
         if not ordinal:
-            return _NO_RUN, 0
+            return _EMPTY_FILE_RANGE, 0
         index, offset = self.used.locate(ordinal)
         while len(self._starts) <= index:
-            self._starts.append(self._start_of(len(self._starts)))
+            self._starts.append(self._compute_range_start(len(self._starts)))
         run, number = self._starts[index]
         return run, number + offset if self.used.runs[index].epoch else number
 
-    def _start_of(self, index: int) -> tuple[_Run, int]:
+    def _compute_range_start(self, index: int) -> tuple[_RenumberedFileRange, int]:
         """Compute how the range of consecutive binlog files at `index` is renumbered, and the new
         number of its first file.
         """
@@ -126,32 +135,32 @@ class RisingNames:
         # Do not advance the numbering for these files, because a restore from an archive has only
         # guessed their names.
         if not epoch:
-            return self._at(before)
-        run = self._run_after(before, epoch, name)
-        return run, run.offset + _split(name)[1]
+            return self._look_up_file_number(before)
+        run = self._choose_next_file_range(before, epoch, name)
+        return run, run.offset + _split_file_name(name)[1]
 
-    def _run_after(self, ordinal: int, epoch: int, name: str) -> _Run:
-        run, last = self._at(ordinal)
-        stem, number = _split(name)
-        if run == _NO_RUN:
-            return _Run(epoch, 0, stem)
+    def _choose_next_file_range(self, ordinal: int, epoch: int, name: str) -> _RenumberedFileRange:
+        run, last = self._look_up_file_number(ordinal)
+        stem, number = _split_file_name(name)
+        if run == _EMPTY_FILE_RANGE:
+            return _RenumberedFileRange(epoch, 0, stem)
         if epoch == run.epoch and run.offset + number > last and (run.offset or stem == run.stem):
             return run
         # Set aside a block of file numbers even for a source that sent no file, because a client's
         # snapshot may have been given a file name in that block.
         if run.offset:
-            block = last // BLOCK + max(1, epoch - run.epoch)
+            block = last // FILE_NUMBERS_PER_BLOCK + max(1, epoch - run.epoch)
         else:
             as_text = int(f"{last:06}"[:3])
-            block = max(FIRST_BLOCK, as_text, last // BLOCK) + epoch
-        return _Run(epoch, block * BLOCK, run.stem)
+            block = max(FIRST_RENUMBERED_BLOCK, as_text, last // FILE_NUMBERS_PER_BLOCK) + epoch
+        return _RenumberedFileRange(epoch, block * FILE_NUMBERS_PER_BLOCK, run.stem)
 
 
-def _name_in(run: _Run, name: str) -> str:
-    return f"{run.stem}.{run.offset + _split(name)[1]}" if run.offset else name
+def _format_renumbered_name(run: _RenumberedFileRange, name: str) -> str:
+    return f"{run.stem}.{run.offset + _split_file_name(name)[1]}" if run.offset else name
 
 
-def _split(name: str) -> tuple[str, int]:
+def _split_file_name(name: str) -> tuple[str, int]:
     stem, _, digits = name.rpartition(".")
-    is_number = digits.isascii() and digits.isdecimal() and len(digits) <= _DIGITS_MAX
+    is_number = digits.isascii() and digits.isdecimal() and len(digits) <= _FILE_NUMBER_DIGITS_MAX
     return (stem, int(digits)) if is_number else (name, 0)

@@ -5,7 +5,7 @@ Each function returns why the command is ignored, or "" if it was applied.
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
-from kingbus.binlog.mariadb_order import fallen_of
+from kingbus.binlog.mariadb_order import format_out_of_order_domains
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     HistoryDiffers,
@@ -15,8 +15,13 @@ from kingbus.pb.command_pb2 import (
     SourceSettings,
 )
 from kingbus.state.changes import Changes
-from kingbus.state.choice import ABANDONED_MAX, amended, choice_for_config, fault_in_choice
-from kingbus.state.contents import RelayContents, copy_of
+from kingbus.state.choice import (
+    ABANDONED_TRANSACTIONS_MAX,
+    choice_for_config,
+    copy_with_next_number,
+    find_source_choice_error,
+)
+from kingbus.state.contents import RelayContents, copy_protobuf_message
 
 
 def apply_source_config(state: RelayContents, changes: Changes, config: SourceConfig) -> str:
@@ -25,12 +30,12 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
     if not config.started or _source_fingerprint(config) != _source_fingerprint(
         state.source_config
     ):
-        end_session(state, changes)
+        end_receiver_session(state, changes)
     if state.choice is not None:
         state.choice = choice_for_config(
             state.choice, state.executed, state.source_config, config, state.source
         )
-    state.source_config = copy_of(config)
+    state.source_config = copy_protobuf_message(config)
     return ""
 
 
@@ -40,15 +45,15 @@ def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceCh
     """
     if choice.channel != state.channel:
         return f"channel {choice.channel} is not served"
-    if reason := fault_in_choice(state.choice, choice):
+    if reason := find_source_choice_error(state.choice, choice):
         return reason
-    state.choice = copy_of(choice)
-    if state.source is not None and not _is_chosen(state, state.source):
-        end_session(state, changes)
+    state.choice = copy_protobuf_message(choice)
+    if state.source is not None and not _is_chosen_source(state, state.source):
+        end_receiver_session(state, changes)
     return ""
 
 
-def _is_chosen(state: RelayContents, session: ReceiverSession) -> bool:
+def _is_chosen_source(state: RelayContents, session: ReceiverSession) -> bool:
     choice = state.choice
     return choice is None or (
         (choice.address, choice.server_uuid) == (session.source_address, session.source_uuid)
@@ -61,13 +66,13 @@ def _source_fingerprint(config: SourceConfig | None) -> bytes:
     """
     if config is None:
         return b""
-    bare = copy_of(config)
+    bare = copy_protobuf_message(config)
     bare.ClearField("password")
     bare.ClearField("started")
     return bare.SerializeToString(deterministic=True)
 
 
-def apply_session(state: RelayContents, changes: Changes, session: ReceiverSession) -> str:
+def apply_receiver_session(state: RelayContents, changes: Changes, session: ReceiverSession) -> str:
     if session.channel != state.channel:
         return f"channel {session.channel} is not served"
     flavor = session.flavor or MYSQL
@@ -75,7 +80,7 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
         return f"the log comes from a {state.flavor} source, the session from a {flavor} source"
     if state.differing.against(session.source_uuid) is not None:
         return f"the history of source {session.source_uuid} differs from what is stored"
-    if not _is_chosen(state, session):
+    if not _is_chosen_source(state, session):
         return f"{session.source_uuid} at {session.source_address} is not the chosen source"
     if session.epoch < state.epoch:
         return f"epoch {session.epoch} is over, the current one is {state.epoch}"
@@ -93,12 +98,12 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
             return str(error)
         state.executed = start_set
         state.purged = start_set.copy()
-    end_session(state, changes)
+    end_receiver_session(state, changes)
     state.session = changes.index
     state.epoch = session.epoch
-    state.source = copy_of(session)
+    state.source = copy_protobuf_message(session)
     if state.choice is not None and state.choice.is_new:
-        state.choice = copy_of(state.choice)
+        state.choice = copy_protobuf_message(state.choice)
         state.choice.is_new = False
     if session.mode:
         # Drop the initial GTID set, which has been applied and may be large. If the connection's
@@ -115,7 +120,7 @@ def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str
         return f"channel {settings.channel} is not served"
     if state.source is None or not state.session or settings.session != state.session:
         return f"session {settings.session} is not valid, the valid one is {state.session}"
-    source = copy_of(state.source)
+    source = copy_protobuf_message(state.source)
     source.ClearField("variables")
     source.variables.update(settings.variables)
     source.gtid_mode = settings.gtid_mode
@@ -123,7 +128,7 @@ def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str
     return ""
 
 
-def end_session(state: RelayContents, changes: Changes) -> None:
+def end_receiver_session(state: RelayContents, changes: Changes) -> None:
     """Invalidate the relay's current connection to the source, and abandon its incomplete
     transaction.
 
@@ -138,7 +143,7 @@ def end_session(state: RelayContents, changes: Changes) -> None:
     if state.open_transaction.HasField("row"):
         assert first == state.visible.index
         assert state.open_transaction.row.packets == state.visible.packets > 0
-        changes.truncated_batch = (first, copy_of(state.open_transaction.row))
+        changes.truncated_batch = (first, copy_protobuf_message(state.open_transaction.row))
         first += 1
     else:
         assert first > state.visible.index
@@ -163,13 +168,13 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return str(error)
     if not gtids:
         return "none of these transactions is missing"
-    end_session(state, changes)
+    end_receiver_session(state, changes)
     state.executed = state.executed.union(gtids)
     # Update the MariaDB position explicitly. For a gap written by an older version, the highest
     # sequence number counts instead.
     if gap.keeps_files or state.fallen:
         last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
-        state.fallen = fallen_of(state.executed, Position(last))
+        state.fallen = format_out_of_order_domains(state.executed, Position(last))
     # If several gaps are accepted at one position, the earlier files are kept only if all gaps keep
     # them.
     state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
@@ -177,8 +182,8 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
     if state.gap_keeps_files:
         state.purged = state.purged.union(gtids)
     if gap.abandoned and state.choice is not None:
-        abandoned = [*gap.abandoned, *state.choice.abandoned][:ABANDONED_MAX]
-        state.choice = amended(state.choice)
+        abandoned = [*gap.abandoned, *state.choice.abandoned][:ABANDONED_TRANSACTIONS_MAX]
+        state.choice = copy_with_next_number(state.choice)
         del state.choice.abandoned[:]
         state.choice.abandoned.extend(abandoned)
     if state.source is not None:
@@ -200,7 +205,7 @@ def apply_history_differs(state: RelayContents, changes: Changes, record: Histor
         return "there has been no source yet"
     reason = state.differing.take(record)
     if not reason and state.source.source_uuid == record.source_uuid:
-        end_session(state, changes)
+        end_receiver_session(state, changes)
         if record.settled:
             # Begin a new series of binlog files, because the source has the transactions but
             # probably in other files.

@@ -12,18 +12,18 @@ from typing import Final, TypeAlias, TypeVar
 
 from kingbus.pb.command_pb2 import BackupNote, MemberAttributes, ServerConfig, User
 from kingbus.pb.record_pb2 import ListChange, RelayState
-from kingbus.state.accounts import key_of
+from kingbus.state.accounts import get_user_account_key
 
-LEFT_OUT_VERSION: Final = 4
+OMITTED_LISTS_VERSION: Final = 4
 """The format version of a saved relay state from which the lists of users, servers, members and
 backups were removed. An older program, which cannot restore the lists, refuses this version.
 """
 
-_Key: TypeAlias = str | int | tuple[str, str]
-Listed: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
+_ConfigItemKey: TypeAlias = str | int | tuple[str, str]
+ConfigListItem: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
 
 
-def leave_out_lists(start: RelayState) -> None:
+def strip_configuration_lists(start: RelayState) -> None:
     """Remove the users, servers, members and backups from the state saved for a binlog file's
     start, to keep that state small.
 
@@ -31,21 +31,21 @@ def leave_out_lists(start: RelayState) -> None:
     """
     if not (start.users or start.servers or start.members or start.backups):
         return
-    start.whole_version, start.version = start.version, LEFT_OUT_VERSION
+    start.whole_version, start.version = start.version, OMITTED_LISTS_VERSION
     start.ClearField("users")
     start.ClearField("servers")
     start.ClearField("members")
     start.ClearField("backups")
 
 
-class ListChanges:
+class ConfigChangeHistory:
     """The previous values of changed users, servers, members and backups, in the order of the
     log.
     """
 
     def __init__(self, known: Iterable[ListChange] = ()) -> None:
         self._changes = list(known)
-        self._noted: set[_Key] = set()
+        self._noted: set[_ConfigItemKey] = set()
 
     def __iter__(self) -> Iterator[ListChange]:
         return iter(self._changes)
@@ -56,13 +56,13 @@ class ListChanges:
         """
         self._noted.clear()
 
-    def note(self, index: int, changed: Listed, before: Listed | None) -> None:
+    def note(self, index: int, changed: ConfigListItem, before: ConfigListItem | None) -> None:
         """Record the previous value of a user, server, member or backup, unless it was already
         recorded since the current binlog file began.
 
         `changed` identifies the item. `before` is its old value, or None if the item is new.
         """
-        key = _key_of(changed)
+        key = _get_config_item_key(changed)
         if key in self._noted:
             return
         self._noted.add(key)
@@ -105,13 +105,13 @@ class ListChanges:
                 break
             match change.WhichOneof("before"):
                 case "user":
-                    _restore(users, key_of(change.user), change.user, change)
+                    _undo_list_change(users, get_user_account_key(change.user), change.user, change)
                 case "server":
-                    _restore(servers, change.server.member_id, change.server, change)
+                    _undo_list_change(servers, change.server.member_id, change.server, change)
                 case "member":
-                    _restore(members, change.member.member_id, change.member, change)
+                    _undo_list_change(members, change.member.member_id, change.member, change)
                 case "backup":
-                    _restore(backups, change.backup.name, change.backup, change)
+                    _undo_list_change(backups, change.backup.name, change.backup, change)
         start.users.extend(users[key] for key in sorted(users))
         start.servers.extend(servers[member] for member in sorted(servers))
         start.members.extend(members[member] for member in sorted(members))
@@ -124,17 +124,17 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 
-def _restore(now: dict[_K, _V], key: _K, before: _V, change: ListChange) -> None:
+def _undo_list_change(now: dict[_K, _V], key: _K, before: _V, change: ListChange) -> None:
     if change.was_missing:
         now.pop(key, None)
     else:
         now[key] = before
 
 
-def _key_of(listed: Listed) -> _Key:
+def _get_config_item_key(listed: ConfigListItem) -> _ConfigItemKey:
     match listed:
         case User():
-            return key_of(listed)
+            return get_user_account_key(listed)
         case ServerConfig():
             return listed.member_id
         case MemberAttributes():

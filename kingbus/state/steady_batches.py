@@ -11,16 +11,16 @@ from operator import sub
 from struct import Struct, unpack
 from typing import Final
 
-from kingbus.binlog.mariadb_order import fallen_after
+from kingbus.binlog.mariadb_order import update_out_of_order_domains
 from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.state.batch_checks import GTID_NUMBER_MAX, PACKET_HEADER, fault_in_gtids
-from kingbus.state.batch_rows import Run, gtids_of
+from kingbus.state.batch_checks import GTID_NUMBER_MAX, PACKET_HEADER_BYTES, find_gtid_error
+from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
 from kingbus.state.batches import UNREAD_BYTES_MIN, move_visible_end
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.contents import RelayContents
 
-ONE_INTERVAL: Final = Struct("<Q16sQQQ")
+SINGLE_GTID_INTERVAL_STRUCT: Final = Struct("<Q16sQQQ")
 """The layout of `GtidSet.encode` for one interval of one untagged UUID: 1, the UUID, 1, and the
 half-open interval.
 """
@@ -37,17 +37,17 @@ class SteadyBatch:
     end: VisibleEnd
     packets: memoryview
     offsets: Sequence[int]
-    runs: Sequence[Run]
+    runs: Sequence[GtidRange]
     last_time: int
 
 
-def apply_batch_steady(
+def try_apply_batch_fast(
     state: RelayContents, index: int, meta: EventBatch, packets: memoryview
 ) -> SteadyBatch | None:
     """Apply the event batch of entry `index`, or return None, with nothing changed, if it needs the
     general path.
     """
-    if index <= state.index or not _continues_file(state, meta):
+    if index <= state.index or not _continues_open_binlog(state, meta):
         return None
     size, count, transactions = packets.nbytes, meta.visible_packets, meta.visible_transactions
     if not (count and transactions and size < UNREAD_BYTES_MIN):
@@ -59,7 +59,7 @@ def apply_batch_steady(
     starts = unpack(f"<{transactions}I", encoded_starts)
     # Check the shortest packet and the shortest transaction. The last of each ends where the batch
     # ends.
-    if offsets[0] or min(map(sub, (*offsets[1:], size), offsets)) < PACKET_HEADER:
+    if offsets[0] or min(map(sub, (*offsets[1:], size), offsets)) < PACKET_HEADER_BYTES:
         return None
     if min(map(sub, (*starts[1:], count), starts)) < 1:
         return None
@@ -91,7 +91,7 @@ def apply_batch_steady(
     return SteadyBatch(row, before, state.visible, packets, offsets, runs, meta.last_time)
 
 
-def _continues_file(state: RelayContents, meta: EventBatch) -> bool:
+def _continues_open_binlog(state: RelayContents, meta: EventBatch) -> bool:
     """Return whether this batch of events is the next one from the current connection to the
     source, continues the open binlog file, and has only whole transactions.
     """
@@ -115,7 +115,7 @@ def _continues_file(state: RelayContents, meta: EventBatch) -> bool:
     )
 
 
-def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> bytes | None:
+def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange]) -> bytes | None:
     """Add the batch's transactions to the executed GTID set, and return their encoded GTIDs.
 
     Returns None, with nothing changed, unless all of them are new. This function changes the state,
@@ -125,16 +125,20 @@ def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> b
         return None
     uuid, tag, first, last = runs[-1]
     is_single = not runs[1:] and not tag and last - first + 1 == meta.visible_transactions
-    if is_single and last <= GTID_NUMBER_MAX and state.executed.add_next(uuid, tag, first, last):
-        encoded = ONE_INTERVAL.pack(1, uuid, 1, first, last + 1)
-    elif fault_in_gtids(state, meta, runs):
+    if (
+        is_single
+        and last <= GTID_NUMBER_MAX
+        and state.executed.add_if_consecutive(uuid, tag, first, last)
+    ):
+        encoded = SINGLE_GTID_INTERVAL_STRUCT.pack(1, uuid, 1, first, last + 1)
+    elif find_gtid_error(state, meta, runs):
         return None
     else:
-        gtids = gtids_of(runs)
+        gtids = gtid_set_from_ranges(runs)
         state.executed.update(gtids)
         encoded = gtids.encode()
     if state.fallen or meta.falls:
-        state.fallen = fallen_after(state.executed, state.fallen, runs)
+        state.fallen = update_out_of_order_domains(state.executed, state.fallen, runs)
     if uuid:
         state.last_gtid_run = GtidRun(uuid=uuid, tag=tag, first=last, last=last)
     return encoded

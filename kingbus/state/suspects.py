@@ -10,23 +10,23 @@ from typing import Final, Literal, TypeAlias
 
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ServerRecord, SourceChoice
-from kingbus.state.choice import decoded, drop_entries
-from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state.choice import decode_optional_gtid_set, remove_matching_entries
+from kingbus.state.filtered_replicas import get_table_filter_user
 
-RECORDS_MAX: Final = 256
+SERVER_RECORDS_MAX: Final = 256
 REASON_CHARS_MAX: Final = 300
-WIPED: Final = "it was wiped, or was found to lack tables"
-COMPARED: Final = "a comparison found"
+WIPED_SERVER_REASON: Final = "it was wiped, or was found to lack tables"
+COMPARISON_REASON_PREFIX: Final = "a comparison found"
 """The first words of the recorded reason for distrusting a server, if a comparison of tables has
 shown that its rows differ.
 """
-LEFT_OUT: Final = "its recovery has left transactions out"
+SKIPPED_TRANSACTIONS_REASON: Final = "its recovery has left transactions out"
 """The reason recorded for a server whose point-in-time recovery skipped transactions. It is the
 only reason for distrusting a server's rows that does not block a manual promotion, which may be the
 recovery's purpose.
 """
 
-UNEXAMINED: Final = (
+UNEXAMINED_RESTART_WARNING: Final = (
     "it has restarted without durable flushing, and nobody could see yet whether it crashed"
 )
 """The warning about a restart that nobody has examined yet. It prevents a promotion, but does not
@@ -46,7 +46,7 @@ class TooManySuspectsError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sighting:
+class ServerObservation:
     """One observation of a server's start time and settings; see `ServerRecord` in
     `pb/command.proto`.
 
@@ -63,7 +63,7 @@ class Sighting:
     shutdown: Shutdown | None = None
 
 
-def record_of(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
+def find_server_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
     """Find a server's record by its identity, or else by its address. Returns a blank record if
     there is none.
     """
@@ -72,7 +72,7 @@ def record_of(choice: SourceChoice, identity: str, address: str = "") -> ServerR
     return next(found, ServerRecord(identity=identity))
 
 
-def suspect_of(choice: SourceChoice, identity: str) -> str:
+def get_suspect_reason(choice: SourceChoice, identity: str) -> str:
     """Say why a server's rows may differ from the source's; "" if no reason is known.
 
     This also converts the marks of version 0.4.0. `filtered` and `restored` are still written,
@@ -80,34 +80,34 @@ def suspect_of(choice: SourceChoice, identity: str) -> str:
     """
     if not identity:
         return ""
-    if reason := record_of(choice, identity).suspect:
+    if reason := find_server_record(choice, identity).suspect:
         return reason
     if any(each.is_wiped and each.identity == identity for each in choice.instances):
-        return WIPED
+        return WIPED_SERVER_REASON
     if identity == choice.server_uuid:
         return ""
-    if user := filtered_as(choice, identity):
+    if user := get_table_filter_user(choice, identity):
         return f"it has replicated as user {user}, with --tables"
-    return LEFT_OUT if _has_left_out(choice, identity) else ""
+    return SKIPPED_TRANSACTIONS_REASON if _restore_skipped_transactions(choice, identity) else ""
 
 
-def suspicion_of(choice: SourceChoice, identity: str) -> str:
+def describe_data_loss_risk(choice: SourceChoice, identity: str) -> str:
     """Return why a server's rows may differ from the source's, including a restart that may have
     been a crash, or "" if nothing is known.
     """
-    return suspect_of(choice, identity) or (
-        UNEXAMINED if record_of(choice, identity).unexamined else ""
+    return get_suspect_reason(choice, identity) or (
+        UNEXAMINED_RESTART_WARNING if find_server_record(choice, identity).unexamined else ""
     )
 
 
-def _has_left_out(choice: SourceChoice, identity: str) -> bool:
+def _restore_skipped_transactions(choice: SourceChoice, identity: str) -> bool:
     """Return whether a recovery of this server has left out transactions that the source
     applied.
     """
     found = [each.left_out for each in choice.restored if each.server_uuid == identity]
-    return bool(found) and not decoded(choice.left_out).union(decoded(choice.accepted)).contains(
-        decoded(found[0])
-    )
+    return bool(found) and not decode_optional_gtid_set(choice.left_out).union(
+        decode_optional_gtid_set(choice.accepted)
+    ).contains(decode_optional_gtid_set(found[0]))
 
 
 def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
@@ -132,25 +132,25 @@ def clear(choice: SourceChoice, identity: str) -> None:
     for entry in choice.instances:
         if entry.identity == identity:
             entry.is_wiped = False
-    drop_entries(choice.filtered, "server_uuid", identity)
-    if identity != choice.server_uuid and _has_left_out(choice, identity):
-        drop_entries(choice.restored, "server_uuid", identity)
+    remove_matching_entries(choice.filtered, "server_uuid", identity)
+    if identity != choice.server_uuid and _restore_skipped_transactions(choice, identity):
+        remove_matching_entries(choice.restored, "server_uuid", identity)
 
 
 def forget(choice: SourceChoice, identity: str) -> None:
     """Forget all doubts and checks about a server's rows, because a fresh copy of the data has
     replaced those rows.
     """
-    number = record_of(choice, identity).suspect_number
+    number = find_server_record(choice, identity).suspect_number
     clear(choice, identity)
-    drop_entries(choice.restored, "server_uuid", identity)
+    remove_matching_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
         # Increment the counter, so that table comparisons which began before the copy are ignored.
         if record.identity == identity:
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
 
-def needs_shutdown_check(record: ServerRecord, sighting: Sighting) -> bool:
+def needs_shutdown_check(record: ServerRecord, sighting: ServerObservation) -> bool:
     """Return whether the server's last shutdown must be examined.
 
     That is the case if it has restarted with flush settings under which a crash can lose rows.
@@ -159,14 +159,14 @@ def needs_shutdown_check(record: ServerRecord, sighting: Sighting) -> bool:
     return has_restarted and bool(record.lax_flushing or sighting.lax_flushing)
 
 
-def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
+def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
     """Store a server's observed start time and settings, and record if they mean that the server
     may lack rows.
 
     A restart with unsafe flush settings stays `unexamined` until somebody has examined the shutdown
     before it.
     """
-    identity, known = sighting.identity, record_of(choice, sighting.identity)
+    identity, known = sighting.identity, find_server_record(choice, sighting.identity)
     omissions = known.omissions if sighting.omissions is None else sighting.omissions
     if identity == choice.server_uuid:
         omissions = ""  # The source's rows are right by definition.
@@ -195,13 +195,21 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
     record.unexamined, record.has_more_unexamined = 0, False
 
 
-def note_left_out(before: SourceChoice, choice: SourceChoice) -> None:
+def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> None:
     """Record that other servers' rows may differ, if they may have applied transactions which a new
     source's point-in-time recovery has skipped.
     """
-    if not (added := decoded(choice.left_out).subtract(decoded(before.left_out))):
+    if not (
+        added := decode_optional_gtid_set(choice.left_out).subtract(
+            decode_optional_gtid_set(before.left_out)
+        )
+    ):
         return
-    alike = {e.server_uuid for e in choice.restored if decoded(e.left_out).contains(added)}
+    alike = {
+        e.server_uuid
+        for e in choice.restored
+        if decode_optional_gtid_set(e.left_out).contains(added)
+    }
     known = {e.identity for e in choice.instances} | {e.identity for e in choice.servers}
     for identity in sorted(known - alike - {"", choice.server_uuid}):
         mark(choice, identity, "it may have applied transactions that the source has left out")
@@ -218,21 +226,23 @@ class Verification:
     is_complete: bool
 
 
-def note_verification(choice: SourceChoice, result: Verification, now: int) -> str:
+def record_verification_result(choice: SourceChoice, result: Verification, now: int) -> str:
     """Store the result of a comparison, and return a sentence that says what was recorded."""
-    if doubt := suspicion_of(choice, result.against):
+    if doubt := describe_data_loss_risk(choice, result.against):
         return f"nothing is recorded, because the other server is suspect: {doubt}"
     candidates = {e.identity for e in choice.instances if e.may_promote and e.role != "seeding"}
     if result.against not in {choice.server_uuid, *candidates}:
         return "nothing is recorded, because the other server is neither the source nor a candidate"
-    was_suspect = bool(suspicion_of(choice, result.identity))
+    was_suspect = bool(describe_data_loss_risk(choice, result.identity))
     if result.difference:
         # Blame the replica for a difference in rows, unless the source's own rows were already in
         # doubt.
         is_source = result.identity == choice.server_uuid and not was_suspect
         differing = result.against if is_source else result.identity
         mark(choice, differing, result.difference)
-        record = record_of(choice, differing)  # A proven difference replaces an earlier reason.
+        record = find_server_record(
+            choice, differing
+        )  # A proven difference replaces an earlier reason.
         record.suspect, record.verified_at = result.difference, 0
         return f"the {'other ' if is_source else ''}server is recorded as suspect"
     if not result.is_complete:
@@ -252,13 +262,13 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
 def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
     """Find or add a server's record. Raises TooManySuspectsError."""
     if all(each.identity != identity for each in choice.servers):
-        if len(choice.servers) >= RECORDS_MAX:
+        if len(choice.servers) >= SERVER_RECORDS_MAX:
             _drop_oldest_record(choice)
         choice.servers.add(identity=identity)
     for each in choice.servers:
         if address and (each.identity == identity or each.address == address):
             each.address = address if each.identity == identity else ""
-    return record_of(choice, identity)
+    return find_server_record(choice, identity)
 
 
 def _drop_oldest_record(choice: SourceChoice) -> None:

@@ -10,7 +10,7 @@ from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple, Self
 
-_NUMBERED: Final = re.compile(r"(.*\.)([0-9]{1,18})")
+_NUMBERED_FILE_PATTERN: Final = re.compile(r"(.*\.)([0-9]{1,18})")
 
 
 class NameRun(NamedTuple):
@@ -26,17 +26,17 @@ class NameRun(NamedTuple):
         """Return the name of the binlog file that is `offset` files after the first file of this
         range.
         """
-        (stem, digits), number = _split(self.first)
+        (stem, digits), number = _split_file_name(self.first)
         return f"{stem}{number + offset:0{digits}}" if digits else stem
 
     def names(self) -> list[str]:
         """Return the names of all binlog files in this range of consecutively numbered files."""
-        (stem, digits), first = _split(self.first)
+        (stem, digits), first = _split_file_name(self.first)
         numbers = range(first, first + self.length)
         return [stem + str(number).zfill(digits) for number in numbers] if digits else [stem]
 
 
-class UsedNames(Mapping[str, int]):
+class UsedBinlogNames(Mapping[str, int]):
     """Remembers the name of every binlog file that was ever served, oldest first, so that no name
     is used twice.
 
@@ -64,25 +64,25 @@ class UsedNames(Mapping[str, int]):
 
     @classmethod
     def from_runs(cls, runs: Iterable[NameRun]) -> Self:
-        """Rebuild the set of used names from the `runs` of another `UsedNames`."""
+        """Rebuild the set of used names from the `runs` of another `UsedBinlogNames`."""
         names = cls()
         for run in runs:
-            names._begin_run(run)
+            names._add_name_range(run)
         return names
 
     def add(self, name: str, epoch: int) -> None:
         """Record the name of the next file. The name must not have been used."""
-        pattern, number = _split(name)
+        pattern, number = _split_file_name(name)
         if (pattern, number) != self._next_in_run or epoch != self.runs[-1].epoch:
-            self._begin_run(NameRun(name, 1, epoch))
+            self._add_name_range(NameRun(name, 1, epoch))
             return
         last = self.runs[-1]
         self.runs[-1] = NameRun(last.first, last.length + 1, epoch)
         self.count += 1
         self._next_in_run = pattern, number + 1
 
-    def _begin_run(self, run: NameRun) -> None:
-        pattern, number = _split(run.first)
+    def _add_name_range(self, run: NameRun) -> None:
+        pattern, number = _split_file_name(run.first)
         insort(self._by_pattern.setdefault(pattern, []), (number, len(self.runs)))
         self.runs.append(run)
         self.first_ordinals.append(self.count + 1)
@@ -93,7 +93,7 @@ class UsedNames(Mapping[str, int]):
         """Return the ordinal (1 for the first file ever) of the binlog file that replicas see under
         this name, or 0 if the name is unused.
         """
-        pattern, number = _split(name)
+        pattern, number = _split_file_name(name)
         starts = self._by_pattern.get(pattern, ())
         following = bisect_right(starts, (number, len(self.runs)))
         if not following:
@@ -115,7 +115,7 @@ class UsedNames(Mapping[str, int]):
         index, offset = self.locate(ordinal)
         return self.runs[index].name(offset)
 
-    def runs_before(self, ordinal: int) -> list[NameRun]:
+    def list_name_ranges_before(self, ordinal: int) -> list[NameRun]:
         """Return the names of all binlog files before the file with this ordinal, as ranges of
         consecutive numbers.
         """
@@ -144,9 +144,9 @@ class EpochFiles(Mapping[str, int]):
     0, and are looked up in a copy of the name ranges, because there may be millions of them.
     """
 
-    def __init__(self, used: UsedNames, epoch: int, created: Mapping[str, int]) -> None:
+    def __init__(self, used: UsedBinlogNames, epoch: int, created: Mapping[str, int]) -> None:
         self._prefix = f"e{epoch}-"
-        self._served = UsedNames.from_runs(run for run in used.runs if run.epoch == epoch)
+        self._served = UsedBinlogNames.from_runs(run for run in used.runs if run.epoch == epoch)
         self._created = created
 
     def __getitem__(self, name: str) -> int:
@@ -165,9 +165,9 @@ class EpochFiles(Mapping[str, int]):
         return sum(1 for _ in self)
 
 
-def _split(name: str) -> tuple[tuple[str, int], int]:
+def _split_file_name(name: str) -> tuple[tuple[str, int], int]:
     """Split a binlog file's name into its base name with the number of digits, and its number. A
     name without a numeric suffix has 0 digits.
     """
-    found = _NUMBERED.fullmatch(name)
+    found = _NUMBERED_FILE_PATTERN.fullmatch(name)
     return ((name, 0), 0) if found is None else ((found[1], len(found[2])), int(found[2]))

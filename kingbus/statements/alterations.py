@@ -4,28 +4,41 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.column_specs import ColumnSpec, clause_keys, read_column, take_charset
+from kingbus.statements.column_specs import (
+    ColumnSpec,
+    consume_clause_keywords,
+    read_charset_clause,
+    read_column,
+)
 from kingbus.statements.parser import Effect, Parser
 from kingbus.statements.reader import (
     UTF8,
     Dialect,
     RefusedStatementError,
     StatementReader,
-    dialects,
+    possible_dialects,
     unreadable,
 )
 from kingbus.statements.statement import Statement, Table
 
 UNREADABLE: Final = "kingbus cannot read it"
-_CONVERTS: Final = "it converts the character set of all text columns"
+_CHARSET_CONVERSION_REASON: Final = "it converts the character set of all text columns"
 
-_CONSTRAINTS: Final = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "FOREIGN", "CHECK"})
-_NO_COLUMNS: Final = _CONSTRAINTS | {"INDEX", "KEY", "FULLTEXT", "SPATIAL", "PARTITION"}
-_NO_COLUMN_PAIRS: Final = frozenset(
+_CONSTRAINT_KEYWORDS: Final = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "FOREIGN", "CHECK"})
+_NON_COLUMN_KEYWORDS: Final = _CONSTRAINT_KEYWORDS | {
+    "INDEX",
+    "KEY",
+    "FULLTEXT",
+    "SPATIAL",
+    "PARTITION",
+}
+_NON_COLUMN_KEYWORD_PAIRS: Final = frozenset(
     {("PERIOD", "FOR"), ("SYSTEM", "VERSIONING"), ("VECTOR", "INDEX"), ("VECTOR", "KEY")}
 )
-_ENGINES: Final = frozenset({b"INNODB", b"MYISAM", b"ARIA", b"ROCKSDB", b"TOKUDB"})
-_OF_PARTITIONS: Final = frozenset({"ANALYZE", "CHECK", "OPTIMIZE", "REBUILD", "COALESCE"})
+_ROW_PRESERVING_ENGINES: Final = frozenset({b"INNODB", b"MYISAM", b"ARIA", b"ROCKSDB", b"TOKUDB"})
+_HARMLESS_PARTITION_VERBS: Final = frozenset(
+    {"ANALYZE", "CHECK", "OPTIMIZE", "REBUILD", "COALESCE"}
+)
 _HARMLESS_CLAUSES: Final = frozenset(
     {"ALGORITHM", "LOCK", "FORCE", "ENABLE", "DISABLE", "WITH", "WITHOUT", "PARTITION", "REMOVE"}
     | {"COMMENT", "ENGINE", "AUTO_INCREMENT", "ROW_FORMAT", "KEY_BLOCK_SIZE", "TABLESPACE"}
@@ -90,11 +103,11 @@ class Alteration:
     """The table whose definition a CREATE TABLE ... LIKE copies."""
 
     @property
-    def hides_columns(self) -> bool:
+    def may_change_unnamed_columns(self) -> bool:
         """Whether the DDL statement may change columns that it does not name, because it cannot be
         parsed or converts the table's character set.
         """
-        return self.doubt in {UNREADABLE, _CONVERTS}
+        return self.doubt in {UNREADABLE, _CHARSET_CONVERSION_REASON}
 
 
 def alteration_of(statement: Statement) -> Alteration:
@@ -107,7 +120,9 @@ def alteration_of(statement: Statement) -> Alteration:
         try:
             found, *others = (
                 _ClauseParser(StatementReader(data, statement.schema, dialect)).read()
-                for dialect in dialects(data, Dialect(sql_mode=statement.sql_mode, charset=UTF8))
+                for dialect in possible_dialects(
+                    data, Dialect(sql_mode=statement.sql_mode, charset=UTF8)
+                )
             )
         except RefusedStatementError:
             return Alteration(doubt=UNREADABLE)
@@ -131,14 +146,14 @@ class _ClauseParser:
             raise unreadable()
         reader.index = head.names[0].end
         if head.verb == "CREATE":
-            self._creation()
+            self._parse_create_table()
             found.doubt = "it removes all rows" if "REPLACE" in head.options else ""
             return found
-        reader.skip_wait()
-        while reader.has_more:
-            self._clause()
-            list(clause_keys(reader))
-            if reader.has_more:
+        reader.skip_wait_clause()
+        while reader.has_buffered_data:
+            self._parse_alter_clause()
+            list(consume_clause_keywords(reader))
+            if reader.has_buffered_data:
                 reader.expect(",")
         # Treat a column's default as unknown if several clauses name the column, because MariaDB
         # lets a statement redefine the column that it adds.
@@ -150,7 +165,7 @@ class _ClauseParser:
             found.doubt = "IGNORE deletes or changes the rows that do not fit"
         return found
 
-    def _creation(self) -> None:
+    def _parse_create_table(self) -> None:
         reader = self._reader
         if reader.take("LIKE") or reader.take_all("(", "LIKE"):
             name = reader.name()
@@ -158,65 +173,65 @@ class _ClauseParser:
         elif reader.key() == "(" and reader.key(1) not in {"SELECT", "WITH", "("}:
             self._add()
             start = reader.index
-            self._options()
+            self._parse_table_options()
             while reader.take(","):
-                self._options()
+                self._parse_table_options()
             reader.index = start
-            while reader.has_more:
+            while reader.has_buffered_data:
                 if reader.advance() in {"SELECT", "TABLE"}:
                     self._found.columns.clear()
 
-    def _clause(self) -> None:
+    def _parse_alter_clause(self) -> None:
         reader, found = self._reader, self._found
         if reader.key(1) == "PARTITION" and reader.key() not in {"ADD", "FORCE"}:
-            self._partitions()
+            self._parse_partition_clause()
         elif reader.key() in _HARMLESS_CLAUSES:
-            self._options()
+            self._parse_table_options()
         elif reader.take("ADD"):
             self._add()
         elif verb := reader.take("DROP", "MODIFY", "CHANGE"):
-            self._change(verb)
+            self._parse_column_change(verb)
         elif reader.take_all("RENAME", "COLUMN"):
             is_conditional, old = reader.condition(), reader.identifier()
             reader.expect("TO")
             found.columns.append(ColumnChange(old, reader.identifier(), None, is_conditional))
         elif reader.take("ALTER"):
-            found.adds_constraint |= reader.key() in _CONSTRAINTS
+            found.adds_constraint |= reader.key() in _CONSTRAINT_KEYWORDS
             reader.take("COLUMN")
             reader.condition()
             name = reader.identifier().lower()
             if reader.key(1) == "DEFAULT":
                 found.defaults.add(name)
         elif reader.take_all("CONVERT", "TO"):
-            self._options()
+            self._parse_table_options()
             # Count a character set conversion as a new constraint, because unique keys may collide
             # in the new collation.
             found.converts = found.adds_constraint = True
-            found.doubt = found.doubt if found.charset == "utf8mb4" else _CONVERTS
+            found.doubt = found.doubt if found.charset == "utf8mb4" else _CHARSET_CONVERSION_REASON
         elif reader.take("ORDER"):
             reader.finish()
         elif not reader.take("RENAME"):
             found.doubt = f"{reader.key() or 'a clause'} may change rows"
 
-    def _partitions(self) -> None:
+    def _parse_partition_clause(self) -> None:
         reader = self._reader
         if (verb := reader.advance()) == "REORGANIZE":
             # New RANGE partitions must cover the old ranges, but new LIST partitions need not.
-            while reader.has_more:
+            while reader.has_buffered_data:
                 self._found.reorganizes |= reader.advance() == "IN"
-        elif verb not in _OF_PARTITIONS:
+        elif verb not in _HARMLESS_PARTITION_VERBS:
             self._found.doubt = f"{verb} PARTITION removes or replaces rows"
         reader.finish()
 
-    def _options(self) -> None:
+    def _parse_table_options(self) -> None:
         reader, found = self._reader, self._found
-        for key in clause_keys(reader):
-            found.charset = take_charset(reader, key) or found.charset
+        for key in consume_clause_keywords(reader):
+            found.charset = read_charset_clause(reader, key) or found.charset
             if key == "ENGINE":
                 reader.take("=")
                 reader.advance()
                 engine = reader.text(reader.index - 1, reader.index).strip(b"`'\"")
-                if engine.upper() not in _ENGINES:
+                if engine.upper() not in _ROW_PRESERVING_ENGINES:
                     found.doubt = "the new engine may not keep rows"
             elif key == "ALGORITHM":
                 reader.take("=")
@@ -229,13 +244,13 @@ class _ClauseParser:
         whether it was.
         """
         reader = self._reader
-        if reader.key() not in _NO_COLUMNS and (
-            (reader.key(), reader.key(1)) not in _NO_COLUMN_PAIRS
+        if reader.key() not in _NON_COLUMN_KEYWORDS and (
+            (reader.key(), reader.key(1)) not in _NON_COLUMN_KEYWORD_PAIRS
         ):
             return False
         if reader.key() == "SYSTEM":
             self._found.doubt = "it changes system versioning"
-        self._found.changes_key |= "PRIMARY" in list(clause_keys(reader))
+        self._found.changes_key |= "PRIMARY" in list(consume_clause_keywords(reader))
         return True
 
     def _add(self) -> None:
@@ -243,25 +258,25 @@ class _ClauseParser:
         reader.take("COLUMN")
         is_conditional, is_list = reader.condition(), reader.take("(")
         while True:
-            self._found.adds_constraint |= reader.key() in _CONSTRAINTS
+            self._found.adds_constraint |= reader.key() in _CONSTRAINT_KEYWORDS
             if not self._skip_non_column():
-                spec = self._column()
+                spec = self._parse_column_definition()
                 self._found.columns.append(ColumnChange("", spec.name, spec, is_conditional))
             if not is_list or reader.advance() != ",":
                 return
 
-    def _change(self, verb: str) -> None:
+    def _parse_column_change(self, verb: str) -> None:
         reader = self._reader
         if verb == "DROP" and self._skip_non_column():
             return
         reader.take("COLUMN")
         is_conditional = reader.condition()
         old = "" if verb == "MODIFY" else reader.name().table
-        spec = None if verb == "DROP" else self._column()
+        spec = None if verb == "DROP" else self._parse_column_definition()
         new = spec.name if spec else ""
         self._found.columns.append(ColumnChange(old or new, new, spec, is_conditional))
 
-    def _column(self) -> ColumnSpec:
+    def _parse_column_definition(self) -> ColumnSpec:
         spec = read_column(self._reader)
         self._found.adds_constraint |= bool(spec.constraints)
         self._found.changes_key |= "PRIMARY" in spec.constraints

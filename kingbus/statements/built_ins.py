@@ -8,11 +8,11 @@ function.
 from typing import Final
 
 
-def _words(text: str) -> frozenset[str]:
+def _split_into_word_set(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-_SYNTAX: Final = _words(
+_KEYWORDS_BEFORE_PARENTHESIS: Final = _split_into_word_set(
     """
     AGAINST ALL AND ANY AS BETWEEN BIGINT BINARY BOTH BY CASE COLUMNS DATETIME DECIMAL DISTINCT
     DISTINCTROW DIV DOUBLE ELSE EXCEPT EXISTS FLOAT FOR FROM HAVING IGNORE IN INDEX INT INTERSECT
@@ -20,7 +20,7 @@ _SYNTAX: Final = _words(
     STRAIGHT_JOIN THEN TRAILING UNION UPDATE USING VALUE VALUES VARBINARY VARCHAR WHEN WHERE XOR
     """
 )
-_FUNCTIONS: Final = _words(
+_BUILT_IN_FUNCTION_NAMES: Final = _split_into_word_set(
     """
     ABS ACOS ADDTIME AES_DECRYPT AES_ENCRYPT ASCII ASIN ATAN ATAN2 AVG BIN BIT_COUNT BIT_LENGTH CEIL
     CEILING CHAR CHARACTER_LENGTH CHARSET CHAR_LENGTH COALESCE COERCIBILITY COLLATION COMPRESS
@@ -46,7 +46,7 @@ _FUNCTIONS: Final = _words(
     VERSION WEEK WEEKDAY WEEKOFYEAR WEIGHT_STRING YEAR YEARWEEK
     """
 )
-_BUILT_IN_UNLESS_SPACED: Final = _words(
+_BUILT_IN_UNLESS_SPACED: Final = _split_into_word_set(
     """
     ADDDATE BIT_AND BIT_OR BIT_XOR CAST COUNT CURDATE CURTIME DATE_ADD DATE_SUB EXTRACT GROUP_CONCAT
     MAX MID MIN NOW POSITION SESSION_USER STD STDDEV STDDEV_POP STDDEV_SAMP SUBDATE SUBSTR SUBSTRING
@@ -64,4 +64,8 @@ def is_built_in(key: str, *, is_spaced: bool) -> bool:
     `key` is an unquoted word in upper case, without a schema. `is_spaced` says whether a space
     precedes the parenthesis.
     """
-    return key in _SYNTAX or key in _FUNCTIONS or (key in _BUILT_IN_UNLESS_SPACED and not is_spaced)
+    return (
+        key in _KEYWORDS_BEFORE_PARENTHESIS
+        or key in _BUILT_IN_FUNCTION_NAMES
+        or (key in _BUILT_IN_UNLESS_SPACED and not is_spaced)
+    )

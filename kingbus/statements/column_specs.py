@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, StatementReader, unreadable
 
-_SYNONYMS: Final = {
+_COLUMN_TYPE_SYNONYMS: Final = {
     **dict.fromkeys(("bool", "boolean", "int1"), "tinyint"),
     **dict.fromkeys(("int3", "middleint"), "mediumint"),
     **dict.fromkeys(("integer", "int4"), "int"),
@@ -19,23 +19,27 @@ _SYNONYMS: Final = {
     "float4": "float",
     "nvarchar": "varchar",
 }
-_CONSTANT: Final = re.compile(
+_SQL_CONSTANT_PATTERN: Final = re.compile(
     r"(?i)NULL|TRUE|FALSE|[-+]? ?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|0[xb][\da-f]+|[xb]'[\da-f]*'"
 )
-_NOW: Final = re.compile(r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*")
+_CURRENT_TIMESTAMP_PATTERN: Final = re.compile(
+    r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*"
+)
 _SIZE_DIGITS_MAX: Final = 20
 """The most digits in a type's size. No server accepts more, and `int` fails for thousands of
 digits.
 """
-_EMPTY_JSON: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
-_INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
-_DATE: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
-_TIME: Final = re.compile(r"'?[-/\d]+(?:[ T]\d+)?(?::\d+)*(?:\.(\d*?)0*)?'?")
+_EMPTY_JSON_BY_FUNCTION: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
+_CHARSET_INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
+_DATE_LITERAL_PATTERN: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
+_TIME_LITERAL_PATTERN: Final = re.compile(r"'?[-/\d]+(?:[ T]\d+)?(?::\d+)*(?:\.(\d*?)0*)?'?")
 _REAL_AS_FLOAT: Final = 1
 _EMPTY_STRING_IS_NULL: Final = 1 << 32
 """MariaDB's `sql_mode` bit for EMPTY_STRING_IS_NULL. MySQL uses this bit for something else."""
-_ESCAPES: Final = dict(zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True))
-_PLAIN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
+_STRING_ESCAPE_CHARACTERS: Final = dict(
+    zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True)
+)
+_PLAIN_ASCII_TEXT_PATTERN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -66,11 +70,11 @@ class ColumnSpec:
     """The column named after AFTER; an empty string for FIRST, and None if no position is given."""
 
 
-def clause_keys(reader: StatementReader) -> Iterator[str]:
+def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
     """Consume the tokens up to the next comma or closing parenthesis, and yield the upper-case
     keyword of each token that is not inside parentheses.
     """
-    while reader.has_more and reader.key() not in {",", ")"}:
+    while reader.has_buffered_data and reader.key() not in {",", ")"}:
         if (key := reader.advance()) == "(":
             reader.skip_past(")")
         else:
@@ -80,7 +84,7 @@ def clause_keys(reader: StatementReader) -> Iterator[str]:
 def read_column(reader: StatementReader) -> ColumnSpec:
     """Read a column's name and definition. Raises RefusedStatementError."""
     spec = _read_type(reader, reader.name().table)
-    for key in clause_keys(reader):
+    for key in consume_clause_keywords(reader):
         match key:
             case "UNSIGNED" | "ZEROFILL":
                 spec.is_unsigned = True
@@ -103,19 +107,19 @@ def read_column(reader: StatementReader) -> ColumnSpec:
             case "FIRST" | "AFTER":
                 spec.after = reader.identifier() if key == "AFTER" else ""
             case _:
-                spec.charset = take_charset(reader, key) or spec.charset
-    if spec.default and not _is_portable(spec.default, spec):
+                spec.charset = read_charset_clause(reader, key) or spec.charset
+    if spec.default and not _is_session_independent(spec.default, spec):
         spec.default = None
     return spec
 
 
-def take_charset(reader: StatementReader, key: str) -> str:
+def read_charset_clause(reader: StatementReader, key: str) -> str:
     """Read the character set that the keyword `key` introduces, or return "" if it introduces
     none.
     """
     if key in {"CHARSET", "COLLATE"} or (key in {"CHARACTER", "CHAR"} and reader.take("SET")):
         reader.take("=")
-        name = (_take_string(reader) or reader.identifier()).lower().partition("_")[0]
+        name = (_read_string_literal(reader) or reader.identifier()).lower().partition("_")[0]
         return {"utf8": "utf8mb3", "uca1400": "", "default": ""}.get(name, name)
     return {"ASCII": "latin1", "UNICODE": "ucs2", "BYTE": "binary"}.get(key, "")
 
@@ -125,7 +129,7 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
     word = reader.advance().lower()
     if word == "real" and reader.dialect.sql_mode & _REAL_AS_FLOAT:
         word = "float"
-    spec = ColumnSpec(name=name, type=_SYNONYMS.get(word, word))
+    spec = ColumnSpec(name=name, type=_COLUMN_TYPE_SYNONYMS.get(word, word))
     spec.is_unsigned = spec.is_numbered = word == "serial"
     if is_national or word in {"nchar", "nvarchar"}:
         spec.charset = "utf8mb3"
@@ -136,16 +140,16 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
     has_more = bool(reader.take("("))
     while has_more:
         if reader.key().isdecimal():
-            spec.sizes.append(_take_size(reader))
+            spec.sizes.append(_read_type_size(reader))
         else:
-            member = _take_string(reader)
+            member = _read_string_literal(reader)
             spec.members.append(member and member.rstrip(" "))
-        list(clause_keys(reader))
+        list(consume_clause_keywords(reader))
         has_more = reader.advance() == ","
     return spec
 
 
-def _take_size(reader: StatementReader) -> int:
+def _read_type_size(reader: StatementReader) -> int:
     """Take the digits of a length or a precision. Raises RefusedStatementError for too many."""
     digits = reader.advance().lstrip("0") or "0"
     if len(digits) > _SIZE_DIGITS_MAX:
@@ -155,18 +159,18 @@ def _take_size(reader: StatementReader) -> int:
 
 def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
     start = reader.index
-    spec.default = _take_constant(reader)
+    spec.default = _read_default_constant(reader)
     if reader.take("("):
         reader.skip_past(")")
     text = reader.text(start, reader.index).decode(errors="replace")
-    if now := _NOW.fullmatch(text.upper().replace(" ", "")):
+    if now := _CURRENT_TIMESTAMP_PATTERN.fullmatch(text.upper().replace(" ", "")):
         # Only outside of an expression does a plain NOW() take the column's precision.
         spec.is_stamped = not any(now.groups()) or int(now[2] or 0) == sum(spec.sizes)
     elif spec.default == "''" and reader.dialect.sql_mode & _EMPTY_STRING_IS_NULL:
         spec.default = None
 
 
-def _is_portable(constant: str, spec: ColumnSpec) -> bool:
+def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
     """Tell whether inserting the constant gives the default's value in any session and any wider
     column.
     """
@@ -182,59 +186,69 @@ def _is_portable(constant: str, spec: ColumnSpec) -> bool:
         case "enum" | "set":
             return constant.startswith(("'", "_"))
         case "date":
-            return bool(_DATE.fullmatch(constant))
+            return bool(_DATE_LITERAL_PATTERN.fullmatch(constant))
         # Accept only a time without a zone offset or surplus fraction digits, because the effect of
         # both depends on the session.
         case "time" | "datetime" | "timestamp":
-            found = _TIME.fullmatch(constant)
+            found = _TIME_LITERAL_PATTERN.fullmatch(constant)
             return found is not None and len(found[1] or "") <= sum(spec.sizes)
     is_exact = spec.type.endswith(("int", "decimal"))
     return not (is_exact and "e-" in constant.lower())
 
 
-def _next_text(reader: StatementReader) -> str:
-    if not reader.has_more:
+def _peek_token_text(reader: StatementReader) -> str:
+    if not reader.has_buffered_data:
         return ""
     return reader.text(reader.index, reader.index + 1).decode(errors="replace")
 
 
-def _take_string(reader: StatementReader) -> str | None:
+def _read_string_literal(reader: StatementReader) -> str | None:
     """Read adjacent string literals as one string, or return None if no string is next."""
     parts = []
-    while (text := _next_text(reader)).startswith(("'", '"')):
+    while (text := _peek_token_text(reader)).startswith(("'", '"')):
         reader.advance()
         pattern = f"{text[0]}({text[0]})"
         if not reader.dialect.sql_mode & NO_BACKSLASH_ESCAPES:
             pattern += r"|\\([\s\S])"
-        parts.append(re.sub(pattern, lambda it: it[1] or _ESCAPES.get(it[2]) or it[2], text[1:-1]))
+        parts.append(
+            re.sub(
+                pattern,
+                lambda it: it[1] or _STRING_ESCAPE_CHARACTERS.get(it[2]) or it[2],
+                text[1:-1],
+            )
+        )
     return "".join(parts) if parts else None
 
 
-def _take_constant(reader: StatementReader) -> str | None:
+def _read_default_constant(reader: StatementReader) -> str | None:
     """Read a default value, and return it as an ASCII literal without escapes, or None if
     impossible.
     """
     if reader.take("("):
         # With ANSI_QUOTES, double quotes enclose a column name.
-        is_name = _next_text(reader).startswith('"')
-        inner = None if is_name or reader.key() == "(" else _take_constant(reader)
+        is_name = _peek_token_text(reader).startswith('"')
+        inner = None if is_name or reader.key() == "(" else _read_default_constant(reader)
         is_all = reader.key() == ")"
         reader.skip_past(")")
         return inner if is_all else None
-    if (name := reader.key()) in _EMPTY_JSON and reader.take_all(name, "(", ")"):
-        return _EMPTY_JSON[name]
+    if (name := reader.key()) in _EMPTY_JSON_BY_FUNCTION and reader.take_all(name, "(", ")"):
+        return _EMPTY_JSON_BY_FUNCTION[name]
     start = reader.index
-    introducer = reader.take(*_INTRODUCERS)
-    if (text := _take_string(reader)) is not None:
+    introducer = reader.take(*_CHARSET_INTRODUCERS)
+    if (text := _read_string_literal(reader)) is not None:
         # The text was decoded in the client's character set, which an introducer overrides.
         if "\ufffd" in text or (introducer and not text.isascii()):
             return None
-        return f"'{text}'" if _PLAIN.fullmatch(text) else f"_utf8mb4 X'{text.encode().hex()}'"
+        return (
+            f"'{text}'"
+            if _PLAIN_ASCII_TEXT_PATTERN.fullmatch(text)
+            else f"_utf8mb4 X'{text.encode().hex()}'"
+        )
     reader.index = start
     reader.take("-", "+")
     if reader.key() != "(" and reader.advance() in {"X", "B"}:
-        _take_string(reader)
+        _read_string_literal(reader)
     text = reader.text(start, reader.index).decode(errors="replace")
-    if not _CONSTANT.fullmatch(text):
+    if not _SQL_CONSTANT_PATTERN.fullmatch(text):
         return None
     return text.upper() if text.isalpha() else text

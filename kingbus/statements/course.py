@@ -7,7 +7,7 @@ from functools import cached_property
 from kingbus.statements.alterations import Alteration, ColumnChange, alteration_of
 from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.statement import Statement, Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 @dataclass(frozen=True)
@@ -19,7 +19,7 @@ class Step:
     statement: Statement
 
     def __str__(self) -> str:
-        return ": ".join(filter(None, (self.label, plain(self.statement.text, 120))))
+        return ": ".join(filter(None, (self.label, escape_and_truncate(self.statement.text, 120))))
 
     @cached_property
     def alteration(self) -> Alteration:
@@ -49,7 +49,7 @@ class ColumnHistory:
     """
 
 
-def column_histories(
+def trace_column_changes(
     steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
 ) -> list[ColumnHistory]:
     """Follow columns through these steps, and return them in table order, with dropped columns
@@ -65,7 +65,9 @@ def column_histories(
         # All clauses of a statement refer to the column names from before the statement.
         before = {each.new.lower(): each for each in columns}
         placed: list[tuple[ColumnHistory, str | None]] = []
-        for change in _effective_changes(step, before, seen if names is None else None, guess):
+        for change in _effective_column_changes(
+            step, before, seen if names is None else None, guess
+        ):
             column = before.get(change.old.lower())
             # MariaDB lets a statement MODIFY a column that the same statement adds.
             if column is None and change.old == change.new:
@@ -93,7 +95,7 @@ def column_histories(
     return columns + dropped
 
 
-def _effective_changes(
+def _effective_column_changes(
     step: Step, before: Mapping[str, ColumnHistory], seen: set[str] | None, guess: Iterator[bool]
 ) -> Iterator[ColumnChange]:
     for change in step.alteration.columns:
@@ -107,7 +109,7 @@ def _effective_changes(
             yield change
 
 
-def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
+def final_column_specs(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
     """Return the final definitions of the columns that these steps define, under their final
     names.
     """
@@ -123,7 +125,7 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
             if step.point <= converted and spec.charset != "binary"
             else spec.charset or charsets[step.point],
         )
-        for column in column_histories(steps, () if is_whole else None)
+        for column in trace_column_changes(steps, () if is_whole else None)
         for step, spec in column.specs[-1:]
         if column.new
     ]
@@ -189,7 +191,9 @@ class SchemaHistory:
     def column(self, name: str) -> str | None:
         """Return a column's name at the end of the history, or None if the column was dropped."""
         found = (
-            each.new for each in column_histories(self.steps) if each.old.lower() == name.lower()
+            each.new
+            for each in trace_column_changes(self.steps)
+            if each.old.lower() == name.lower()
         )
         return next(found, name) or None
 
@@ -197,4 +201,4 @@ class SchemaHistory:
         """Return the names of all columns at the end of the history, given their names at the
         start.
         """
-        return [each.new for each in column_histories(self.steps, names) if each.new]
+        return [each.new for each in trace_column_changes(self.steps, names) if each.new]

@@ -12,13 +12,19 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import SchemaHistory, ShadowCopy, Step, column_histories, specs_after
+from kingbus.statements.course import (
+    SchemaHistory,
+    ShadowCopy,
+    Step,
+    final_column_specs,
+    trace_column_changes,
+)
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table, read_statement
 
 _NAME_CHARS_MAX: Final = 64
-_TOOLS_TRIGGER: Final = re.compile(r"(?i)\bTRIGGER\s+\S*(?:pt_osc|lhmt)_")
-_COPYING_TRIGGER: Final = re.compile(
+_OSC_TOOL_TRIGGER_PATTERN: Final = re.compile(r"(?i)\bTRIGGER\s+\S*(?:pt_osc|lhmt)_")
+_COPYING_TRIGGER_PATTERN: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
 )
@@ -102,61 +108,65 @@ class TableHistory:
             if not self._temporary.isdisjoint(map(self._key, statement.tables)):
                 self._ambiguous.add(step.point)
             for table in statement.tables if not statement.renames else ():
-                self._change(self._key(table), step)
+                self._record_table_ddl(self._key(table), step)
             # Follow every rename of a RENAME TABLE, but only the last RENAME clause of an ALTER
             # TABLE, because only that clause takes effect.
             for old, new in statement.renames[-1 if statement.verb == "ALTER" else 0 :]:
                 pair = self._key(Table(old.db, old.table)), self._key(Table(new.db, new.table))
-                self._rename(*pair, step)
+                self._record_rename_table(*pair, step)
 
-    def _change(self, table: Table, step: Step) -> None:
+    def _record_table_ddl(self, table: Table, step: Step) -> None:
         statement = step.statement
         if statement.object == "DATABASE":
             for each in [each for each in self._holders if each.schema == table.schema]:
-                self._drop(each, step)
+                self._record_drop_table(each, step)
             self._dropped_schemas[table.schema].append(step)
         elif statement.verb == "DROP" and statement.object in {"TABLE", "SEQUENCE"}:
-            self._drop(table, step)
+            self._record_drop_table(table, step)
         elif (statement.verb, statement.object) == ("CREATE", "TABLE"):
-            self._create(table, step)
+            self._record_create_table(table, step)
         else:
-            life = self._existing(table, step)
+            life = self._get_or_assume_table(table, step)
             life.steps.append(step)
-            if statement.object == "TRIGGER" and (found := _COPYING_TRIGGER.search(statement.text)):
+            if statement.object == "TRIGGER" and (
+                found := _COPYING_TRIGGER_PATTERN.search(statement.text)
+            ):
                 columns, values = (
                     re.sub(r"new\.|[`\s]", "", (found[number] or found[3]).lower())
                     for number in (2, 3)
                 )
                 copies = read_statement(found[1], table.schema).tables if columns == values else ()
-                life.mirrors += [self._existing(self._key(each), step) for each in copies]
+                life.mirrors += [
+                    self._get_or_assume_table(self._key(each), step) for each in copies
+                ]
 
-    def _create(self, table: Table, step: Step) -> None:
+    def _record_create_table(self, table: Table, step: Step) -> None:
         is_first = table.schema in self._new_schemas and table not in self._holders
         if "EXISTS" in step.statement.options and (held := self._table_named(table, self.now)):
             held.presumed = step if is_first else held.presumed
             return
         if table in self._holders or "REPLACE" in step.statement.options:
-            self._drop(table, step)
+            self._record_drop_table(table, step)
         life = _TableLifetime(created=step)
         if "LIKE" in step.statement.text.upper() and (model := step.alteration.model):
-            life.model = self._existing(self._key(model), step)
-        if last := self._last_holder(table):
+            life.model = self._get_or_assume_table(self._key(model), step)
+        if last := self._last_table_with_name(table):
             last.rivals.append((step, life))
         self._name(life, table, self.now)
 
-    def _drop(self, table: Table, step: Step) -> None:
+    def _record_drop_table(self, table: Table, step: Step) -> None:
         if life := self._table_named(table, step.point):
             life.steps.append(step)
             life.names.append((step.point + 1, None))
             self._holders[table].append((step.point + 1, None))
 
-    def _rename(self, old: Table, new: Table, step: Step) -> None:
+    def _record_rename_table(self, old: Table, new: Table, step: Step) -> None:
         if "EXISTS" in step.statement.options and not self._table_named(old, self.now):
             return
-        life = self._existing(old, step)
+        life = self._get_or_assume_table(old, step)
         if not life.steps or life.steps[-1] is not step:
             life.steps.append(step)
-        last = self._last_holder(new) or life
+        last = self._last_table_with_name(new) or life
         self._holders[old].append((self.now, None))
         self._name(life, new, self.now)
         if last is life:
@@ -179,15 +189,15 @@ class TableHistory:
         if table not in self._holders:
             self._name(_TableLifetime(), table, 0)
             for step in self._dropped_schemas.get(table.schema, ()):
-                self._drop(table, step)
+                self._record_drop_table(table, step)
         holders = self._holders[table]
         count = bisect_right(holders, point, key=lambda each: each[0])
         return holders[count - 1][1] if count else None
 
-    def _last_holder(self, table: Table) -> _TableLifetime | None:
+    def _last_table_with_name(self, table: Table) -> _TableLifetime | None:
         return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
-    def _existing(self, table: Table, step: Step) -> _TableLifetime:
+    def _get_or_assume_table(self, table: Table, step: Step) -> _TableLifetime:
         """Return the table that a statement names, even if its creation was not logged."""
         life = self._table_named(table, self.now)
         return life or self._name(
@@ -196,7 +206,7 @@ class TableHistory:
 
     # -- questions --------------------------------------------------------------------------
 
-    def _look_up(self, table: Table, point: int) -> _TableLifetime | None:
+    def _find_table_at_position(self, table: Table, point: int) -> _TableLifetime | None:
         """Look up the table that had this name after the first `point` DDL statements.
 
         Unlike `_table_named`, this method does not make an unknown table exist for later
@@ -216,7 +226,7 @@ class TableHistory:
         A position is a number of DDL statements, and `point` may be earlier or later than `at`.
         Return None if the table did not exist then.
         """
-        life = self._look_up(table, at)
+        life = self._find_table_at_position(table, at)
         while life and life.successor and at <= life.successor[0].point < point:
             life = life.successor[1]
         while life and life.predecessor and point <= life.predecessor[0].point < at:
@@ -238,7 +248,7 @@ class TableHistory:
         for life in lives:
             links = [each[1] for each in (life.successor, life.predecessor) if each]
             lives += [each for each in links if each not in lives]
-            names = [each for each in life.names if self._is_in_service(life, each[0])]
+            names = [each for each in life.names if self._is_used_by_application(life, each[0])]
             for start, name in names:
                 end = next((point for point, _ in life.names if point > start), None)
                 if name and name == life.name_at(start):
@@ -246,7 +256,7 @@ class TableHistory:
         return found
 
     @staticmethod
-    def _is_in_service(life: _TableLifetime, point: int) -> bool:
+    def _is_used_by_application(life: _TableLifetime, point: int) -> bool:
         if life.predecessor and point <= life.predecessor[0].point:
             return False
         if not life.successor:
@@ -259,7 +269,7 @@ class TableHistory:
         """Return the shadow tables that online schema changes of a table are filling after the
         first `at` DDL statements.
         """
-        life, table = self._look_up(table, at), self._key(table)
+        life, table = self._find_table_at_position(table, at), self._key(table)
         copies = [
             self._table_named(each, at) for each in self._holders if is_shadow_name(each, table)
         ]
@@ -274,8 +284,10 @@ class TableHistory:
         online schema changes.
         """
         until = self.now if until is None else until
-        life = self._look_up(table, since) or self._unlogged_table(self._key(table), since)
-        specs, is_whole = self._specs(life, since)
+        life = self._find_table_at_position(table, since) or self._make_unlogged_table_history(
+            self._key(table), since
+        )
+        specs, is_whole = self._column_specs_at_position(life, since)
         steps = [each for each in self._unreadable if since <= each.point < until]
         names, copies, doubts = [life.name_at(since)], list[ShadowCopy](), list[str]()
         start, lacks_copy = since, False
@@ -286,19 +298,19 @@ class TableHistory:
             names += [life.name_at(each.point) for each in own]
             if shadow := copy.name_at(swap.point):
                 created = (copy.created or swap).point
-                is_by_tool = self._is_by_tool(life, shadow)
+                is_by_tool = self._is_copy_by_known_tool(life, shadow)
                 copies.append(
                     ShadowCopy(shadow=shadow, created=created, swap=swap, is_by_tool=is_by_tool)
                 )
-            if not is_whole and copy.created and not column_histories(steps):
+            if not is_whole and copy.created and not trace_column_changes(steps):
                 # Take the columns from the shadow table's CREATE TABLE, because
                 # pt-online-schema-change logs the table's whole definition for its copy.
-                copied, is_whole = self._specs(copy, copy.created.point + 1)
+                copied, is_whole = self._column_specs_at_position(copy, copy.created.point + 1)
                 specs = copied if is_whole else specs
             if reason := self._why_copy_may_differ(life, copy, swap):
                 doubts.append(swap.doubt(reason))
             lacks_copy |= copy.created is None
-            steps += [it for it in copy.between(0, swap.point + 1) if _is_definition(it)]
+            steps += [it for it in copy.between(0, swap.point + 1) if _is_not_truncation(it)]
             life, start = copy, swap.point + 1
         own = life.between(start, until)
         steps += own
@@ -312,13 +324,13 @@ class TableHistory:
         for step, rival in life.rivals:
             if not start <= step.point < until or life.name_at(until) == life.name_at(start):
                 continue
-            if step is not rival.created and self._may_be_copy(rival, life, step.point):
+            if step is not rival.created and self._may_be_table_copy(rival, life, step.point):
                 doubts.append(step.doubt("a table that may be a copy of it took its name"))
             name = rival.name_at(step.point + 1)
             if name and (name := self.name_at(name, step.point + 1, until)):
                 namesakes.append((step, name))
             lacks_copy |= rival.created is None
-        hides = any(it.old and (it.specs or it.displaced_by) for it in column_histories(steps))
+        hides = any(it.old and (it.specs or it.displaced_by) for it in trace_column_changes(steps))
         hides |= any(each.alteration.converts for each in steps)
         return SchemaHistory(
             table=life.name_at(until),
@@ -332,7 +344,7 @@ class TableHistory:
             known={each.name.lower(): each for each in specs},
         )
 
-    def _is_by_tool(self, life: _TableLifetime, shadow: Table) -> bool:
+    def _is_copy_by_known_tool(self, life: _TableLifetime, shadow: Table) -> bool:
         """Tell whether a shadow table has gh-ost's name, Spirit's checkpoint table, or a tool's
         triggers.
 
@@ -340,14 +352,16 @@ class TableHistory:
         names.
         """
         checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
-        triggers = (it.statement for it in life.steps if _TOOLS_TRIGGER.search(it.statement.text))
+        triggers = (
+            it.statement for it in life.steps if _OSC_TOOL_TRIGGER_PATTERN.search(it.statement.text)
+        )
         return (
             shadow.name.endswith("_gho")
             or checkpoints in self._holders
             or any(shadow.name.lower() in each.text.lower() for each in triggers)
         )
 
-    def _unlogged_table(self, table: Table, since: int) -> _TableLifetime:
+    def _make_unlogged_table_history(self, table: Table, since: int) -> _TableLifetime:
         """Build the history of a table that the caller has seen, although the DDL says it did not
         exist.
         """
@@ -359,7 +373,9 @@ class TableHistory:
                 break
         return life if life.steps else _TableLifetime(names=[(since, table)])
 
-    def _specs(self, life: _TableLifetime, point: int) -> tuple[list[ColumnSpec], bool]:
+    def _column_specs_at_position(
+        self, life: _TableLifetime, point: int
+    ) -> tuple[list[ColumnSpec], bool]:
         """Return the columns that DDL before `point` defines, and whether the list is complete and
         ordered.
         """
@@ -370,13 +386,17 @@ class TableHistory:
         is_whole = False
         if (created := life.created or life.presumed) and created.point < end:
             steps, is_whole = [created, *steps], bool(created.alteration.columns)
-        blind = [it.point for it in (*self._unreadable, *steps) if it.alteration.hides_columns]
+        blind = [
+            it.point
+            for it in (*self._unreadable, *steps)
+            if it.alteration.may_change_unnamed_columns
+        ]
         last = max((each for each in blind if each < point), default=-1)
         seen = [each for each in steps if each.point > last]
         is_whole &= len(seen) == len(steps)
-        return specs_after(seen, is_whole=is_whole), is_whole
+        return final_column_specs(seen, is_whole=is_whole), is_whole
 
-    def _may_be_copy(self, rival: _TableLifetime, life: _TableLifetime, point: int) -> bool:
+    def _may_be_table_copy(self, rival: _TableLifetime, life: _TableLifetime, point: int) -> bool:
         """Tell whether `rival` was created LIKE the table, or after it and with most of its
         columns.
         """
@@ -384,24 +404,33 @@ class TableHistory:
             return True
         if not rival.created or (life.created and life.created.point > rival.created.point):
             return False
-        own, other = ({it.name.lower() for it in self._specs(of, point)[0]} for of in (life, rival))
+        own, other = (
+            {it.name.lower() for it in self._column_specs_at_position(of, point)[0]}
+            for of in (life, rival)
+        )
         return not (own and other) or 2 * len(own & other) > len(own)
 
-    def _is_created_alike(self, life: _TableLifetime, copy: _TableLifetime, created: Step) -> bool:
+    def _has_same_initial_columns(
+        self, life: _TableLifetime, copy: _TableLifetime, created: Step
+    ) -> bool:
         """Tell whether a shadow table whose CREATE TABLE lists its columns began with the table's
         columns.
 
         The column types are checked later, against the table maps.
         """
-        own, is_whole = self._specs(life, created.point)
-        copied = {it.name.lower(): it for it in self._specs(copy, created.point + 1)[0]}
-        if not all(_reads_alike(each, copied.get(each.name.lower())) for each in own):
+        own, is_whole = self._column_specs_at_position(life, created.point)
+        copied = {
+            it.name.lower(): it for it in self._column_specs_at_position(copy, created.point + 1)[0]
+        }
+        if not all(_columns_decode_alike(each, copied.get(each.name.lower())) for each in own):
             return False
         if is_whole:
             return [each.name.lower() for each in own] == list(copied)
         # Accept the copy only if it was created from SHOW CREATE TABLE, or is filled by triggers,
         # and was then altered. Tools work that way, whereas people edit the definition directly.
-        early = [each for each in copy.steps if not self._is_in_service(copy, each.point + 1)]
+        early = [
+            each for each in copy.steps if not self._is_used_by_application(copy, each.point + 1)
+        ]
         is_shown = "\n) ENGINE=" in created.statement.text or copy in life.mirrors
         return is_shown and any(each.statement.verb == "ALTER" for each in early)
 
@@ -413,16 +442,16 @@ class TableHistory:
         if copy.created is None or not shadow or not table:
             return f"the log does not show how {shadow} was created"
         born = copy.created.point
-        if column_histories(life.between(born, swap.point)):
+        if trace_column_changes(life.between(born, swap.point)):
             return "its columns changed while it was copied"
-        if copy.model is not life and not self._is_created_alike(life, copy, copy.created):
+        if copy.model is not life and not self._has_same_initial_columns(life, copy, copy.created):
             return f"{shadow} was not created like it"
-        for name in _unclear_columns(copy.between(0, swap.point)):
+        for name in _find_unclearly_copied_columns(copy.between(0, swap.point)):
             return f"the log does not show what was copied into column {name}"
         return ""
 
 
-def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
+def _columns_decode_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
     """Tell whether the same bytes of a row image mean the same value in both column definitions."""
     if copied is None:
         return False
@@ -434,13 +463,13 @@ def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
     )
 
 
-def _unclear_columns(steps: list[Step]) -> Iterator[str]:
+def _find_unclearly_copied_columns(steps: list[Step]) -> Iterator[str]:
     """Yield the columns of a shadow table for which the DDL does not show what was copied into
     them.
 
     Tools copy columns by name, and follow a rename only if it is written as CHANGE.
     """
-    columns = column_histories(steps)
+    columns = trace_column_changes(steps)
     left = {each.old.lower() for each in columns if each.old}
     for step in steps:
         yield from (it.new for it in step.alteration.columns if it.new and not it.spec)
@@ -456,5 +485,5 @@ def _unclear_columns(steps: list[Step]) -> Iterator[str]:
                 yield each.new
 
 
-def _is_definition(step: Step) -> bool:
+def _is_not_truncation(step: Step) -> bool:
     return step.statement.effect is not Effect.EMPTIES

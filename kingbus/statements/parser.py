@@ -8,7 +8,7 @@ from kingbus.statements.reader import Name, StatementReader, unreadable
 
 ALL_TABLES: Final = "*"
 """The table name that stands for all tables, used if a statement changes a whole schema."""
-PROGRAMS: Final = frozenset(
+STORED_PROGRAM_KINDS: Final = frozenset(
     {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
 )
 """The kinds of objects that contain SQL: views and stored programs."""
@@ -20,21 +20,23 @@ SERVER_OBJECTS: Final = frozenset(
 to no schema.
 """
 
-_DEPTH: Final = {"(": 1, ")": -1}
-_NO_CHANGE: Final = frozenset(
+_PARENTHESIS_DEPTH_CHANGE: Final = {"(": 1, ")": -1}
+_NON_MODIFYING_VERBS: Final = frozenset(
     {"", "BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "USE"}
 )
-_MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE", "INTO")
+_DML_MODIFIER_KEYWORDS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE", "INTO")
 """The modifiers of DML statements. They are reserved words, so no unquoted table name matches
 them.
 """
-_DML: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT"})
-_CALLS: Final = frozenset({"SELECT", "DO", "CALL"})
-_ADMINISTRATION: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"})
-_NAMED_TABLES: Final = frozenset({"TABLE", "VIEW", "SEQUENCE"})
-_OBJECTS: Final = _NAMED_TABLES | PROGRAMS | SERVER_OBJECTS | {"INDEX", "DATABASE"}
-_SYNONYMS: Final = {"TABLES": "TABLE", "SCHEMA": "DATABASE"}
-_OPTIONS: Final = (
+_DML_VERBS: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT"})
+_ROUTINE_CALLING_VERBS: Final = frozenset({"SELECT", "DO", "CALL"})
+_ADMINISTRATIVE_VERBS: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"})
+_TABLE_LIKE_OBJECT_KINDS: Final = frozenset({"TABLE", "VIEW", "SEQUENCE"})
+_DDL_OBJECT_KINDS: Final = (
+    _TABLE_LIKE_OBJECT_KINDS | STORED_PROGRAM_KINDS | SERVER_OBJECTS | {"INDEX", "DATABASE"}
+)
+_OBJECT_KIND_SYNONYMS: Final = {"TABLES": "TABLE", "SCHEMA": "DATABASE"}
+_DDL_OPTION_KEYWORDS: Final = (
     *("OR", "REPLACE", "GLOBAL", "TEMPORARY", "ONLINE", "OFFLINE", "IGNORE", "UNDO"),
     *("UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR", "LOCAL", "NO_WRITE_TO_BINLOG"),
 )
@@ -46,16 +48,21 @@ _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
 """The database options that can also be a database's name. A name is followed by an option, not a
 value.
 """
-_INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
-_AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
-_AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "SELECT", "UPDATE"}
+_INDEX_KEYWORDS: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
+_KEYWORDS_ENDING_TABLE_LIST: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
+_KEYWORDS_ENDING_FROM_CLAUSE: Final = _KEYWORDS_ENDING_TABLE_LIST | {
+    "GROUP",
+    "HAVING",
+    "SELECT",
+    "UPDATE",
+}
 """The words that end a FROM list. All servers reserve them; any other word may be an alias or a
 column.
 """
-_OF_QUERIES: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
-_AFTER_NAME: Final = frozenset({",", "UPDATE", "DROP"})
-_JOINS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
-_SUBQUERIES: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
+_DERIVED_TABLE_KEYWORDS: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
+_TOKENS_AFTER_TABLE_NAME: Final = frozenset({",", "UPDATE", "DROP"})
+_JOIN_KEYWORDS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
+_SUBQUERY_START_KEYWORDS: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
 
 
 class Effect(IntEnum):
@@ -104,35 +111,37 @@ class Parser:
         match verb := self._read_verb():
             case "INSERT" | "REPLACE" | "LOAD":
                 if verb == "LOAD":
-                    self._take_next({"TABLE"})
-                self._skip(*_MODIFIERS)
-                self._take_table()
+                    self._skip_to_keyword({"TABLE"})
+                self._skip_keywords(*_DML_MODIFIER_KEYWORDS)
+                self._read_table_name()
             case "UPDATE" | "DELETE":
-                self._take_references(may_return=verb == "DELETE" and self._take_from())
+                self._read_table_references(
+                    may_return=verb == "DELETE" and self._read_delete_up_to_from()
+                )
             case "TRUNCATE":
                 self.object = reader.take("TABLE") or "TABLE"
-                self._take_table()
+                self._read_table_name()
                 return Effect.EMPTIES
             case "CREATE" | "ALTER" | "DROP" | "RENAME" | "OPTIMIZE" | "ANALYZE" | "REPAIR":
-                return self._definition()
+                return self._parse_ddl_statement()
             case _:
-                return self._without_tables()
+                return self._parse_tableless_statement()
         return Effect.WRITES if self.names else Effect.UNREADABLE
 
-    def _without_tables(self) -> Effect:
+    def _parse_tableless_statement(self) -> Effect:
         reader, verb = self._reader, self.verb
-        if verb in _CALLS or (verb == "BEGIN" and reader.take("NOT")):
+        if verb in _ROUTINE_CALLING_VERBS or (verb == "BEGIN" and reader.take("NOT")):
             return Effect.CALLS
-        if verb in _ADMINISTRATION or (verb == "SET" and reader.take("PASSWORD", "DEFAULT")):
+        if verb in _ADMINISTRATIVE_VERBS or (verb == "SET" and reader.take("PASSWORD", "DEFAULT")):
             return Effect.ADMINISTERS
         if verb == "SAVEPOINT" or (verb == "ROLLBACK" and reader.take("TO")):
             self.object, self.label = "SAVEPOINT", reader.identifier()
         elif verb == "XA":
             self.object, start = reader.advance(), reader.index
-            while reader.key() != "ONE" and reader.has_more:
+            while reader.key() != "ONE" and reader.has_buffered_data:
                 reader.advance()
             self.label = reader.text(start, reader.index).decode(errors="replace")
-        return Effect.NONE if verb in _NO_CHANGE else Effect.UNREADABLE
+        return Effect.NONE if verb in _NON_MODIFYING_VERBS else Effect.UNREADABLE
 
     # -- tokens -----------------------------------------------------------------------------
 
@@ -141,31 +150,31 @@ class Parser:
         also skip the variable or host name.
         """
         key = self._reader.advance()
-        if key == "@" and self._reader.has_name:
+        if key == "@" and self._reader.next_is_identifier:
             self._reader.advance()
         return key
 
-    def _skip(self, *keys: str) -> None:
+    def _skip_keywords(self, *keys: str) -> None:
         while self._reader.take(*keys):
             pass
 
-    def _take_next(self, keys: Container[str]) -> str:
+    def _skip_to_keyword(self, keys: Container[str]) -> str:
         """Consume tokens through the first of `keys` outside of parentheses, and return that key or
         "".
         """
         depth = 0
-        while self._reader.has_more:
+        while self._reader.has_buffered_data:
             key = self._advance()
             if not depth and key in keys:
                 return key
-            depth += _DEPTH.get(key, 0)
+            depth += _PARENTHESIS_DEPTH_CHANGE.get(key, 0)
         return ""
 
-    def _take_condition(self) -> None:
+    def _read_if_exists(self) -> None:
         if self._reader.condition():
             self.options.add("EXISTS")
 
-    def _take_table(self, database: str = "") -> Name:
+    def _read_table_name(self, database: str = "") -> Name:
         self.names.append(self._reader.name(database))
         return self.names[-1]
 
@@ -176,7 +185,7 @@ class Parser:
         reader = self._reader
         while reader.take_all("SET", "STATEMENT"):
             reader.skip_past("FOR")
-        if reader.has_more:
+        if reader.has_buffered_data:
             # The verb is "?" if the statement starts with a quoted name or a value.
             self.verb = self._advance() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
@@ -184,28 +193,28 @@ class Parser:
             reader.take("ANALYZE")
             if reader.take_all("FORMAT", "="):
                 reader.advance()
-            self.verb = reader.take(*_DML, "WITH") or self.verb
+            self.verb = reader.take(*_DML_VERBS, "WITH") or self.verb
         if self.verb == "WITH":
             reader.take("RECURSIVE")
             found = ","
             while found == ",":
                 self._common.add(reader.identifier().casefold())
-                found = self._take_next(_DML | {","})
+                found = self._skip_to_keyword(_DML_VERBS | {","})
             self.verb = found or self.verb
         return self.verb
 
     # -- changes of rows --------------------------------------------------------------------
 
-    def _take_from(self) -> bool:
+    def _read_delete_up_to_from(self) -> bool:
         """Consume a DELETE through its FROM, and return whether it names no tables before the
         FROM.
         """
-        self._skip(*_MODIFIERS, "QUICK", "HISTORY")
+        self._skip_keywords(*_DML_MODIFIER_KEYWORDS, "QUICK", "HISTORY")
         is_next = self._reader.key() == "FROM"
-        self._take_next({"FROM"})
+        self._skip_to_keyword({"FROM"})
         return is_next
 
-    def _take_references(self, *, may_return: bool) -> None:
+    def _read_table_references(self, *, may_return: bool) -> None:
         """Read a list of tables with arbitrarily nested joins, up to the clause that follows the
         list.
 
@@ -213,28 +222,30 @@ class Parser:
         name.
         """
         reader = self._reader
-        self._skip(*_MODIFIERS)
+        self._skip_keywords(*_DML_MODIFIER_KEYWORDS)
         self.names += self._read_table_factor()
         is_joined = False
-        while reader.has_more and (self._depth or reader.key() not in _AFTER_TABLES):
+        while reader.has_buffered_data and (
+            self._depth or reader.key() not in _KEYWORDS_ENDING_TABLE_LIST
+        ):
             key = self._advance()
             if key == "RETURNING" and may_return:
                 return
-            may_return &= key not in {",", "USING", *_JOINS}
+            may_return &= key not in {",", "USING", *_JOIN_KEYWORDS}
             if key == "(":  # Skip a condition, or a list of columns, indexes or partitions.
-                self._take_next({")"})
+                self._skip_to_keyword({")"})
             elif key == ")":
                 self._depth -= 1
             # Skip the rest of a derived table, as in ((SELECT …) UNION …).
-            elif key in _OF_QUERIES:
-                self._close_parenthesis()
+            elif key in _DERIVED_TABLE_KEYWORDS:
+                self._skip_to_closing_parenthesis()
             elif key == "FOR":  # Skip an index hint such as FOR JOIN or FOR ORDER BY.
                 self._advance()
             # In `DELETE FROM aliases USING tables`, the real tables follow USING.
             elif key == "USING" and not is_joined:
                 self.names = self._read_table_factor()
-            elif key == "," or key in _JOINS:
-                is_joined |= key in _JOINS
+            elif key == "," or key in _JOIN_KEYWORDS:
+                is_joined |= key in _JOIN_KEYWORDS
                 self.names += self._read_table_factor()
 
     def _read_table_factor(self) -> list[Name]:
@@ -247,18 +258,18 @@ class Parser:
                 reader.advance()  # Skip the OJ of ODBC's outer join syntax.
                 continue
             self._depth += 1
-            if reader.key() in _SUBQUERIES:
-                self._close_parenthesis()
+            if reader.key() in _SUBQUERY_START_KEYWORDS:
+                self._skip_to_closing_parenthesis()
                 return []
-        if not reader.has_name and reader.key() != ".":
+        if not reader.next_is_identifier and reader.key() != ".":
             return []
         name = reader.name()
         is_common = len(name.parts) == 1 and name.table.casefold() in self._common
         # A name before a parenthesis is not a table, as in LATERAL (…) or JSON_TABLE(…).
         return [] if is_common or reader.key() == "(" else [name]
 
-    def _close_parenthesis(self) -> None:
-        self._take_next({")"})
+    def _skip_to_closing_parenthesis(self) -> None:
+        self._skip_to_keyword({")"})
         self._depth -= 1
 
     def sources(self, *, may_nest: bool) -> list[Name]:
@@ -268,12 +279,18 @@ class Parser:
         VALUES.
         """
         reader, names = self._reader, list[Name]()
-        is_dml = reader.key() in _DML
+        is_dml = reader.key() in _DML_VERBS
         # In DDL, the first TABLE introduces the statement's own table, which is not a source.
         has_own_table = is_dml
         in_list, is_next = [False], False
-        while reader.has_more and not (is_dml and not may_nest and reader.key() == "VALUES"):
-            if is_next and reader.has_name and reader.key() not in _SUBQUERIES:
+        while reader.has_buffered_data and not (
+            is_dml and not may_nest and reader.key() == "VALUES"
+        ):
+            if (
+                is_next
+                and reader.next_is_identifier
+                and reader.key() not in _SUBQUERY_START_KEYWORDS
+            ):
                 names.append(reader.name())
                 is_next = False
             elif reader.take("("):
@@ -282,44 +299,49 @@ class Parser:
                 key = self._advance()
                 if key == ")" and len(in_list) > 1:
                     in_list.pop()
-                elif key in {"FROM", ";"} or key in _AFTER_SOURCES:
+                elif key in {"FROM", ";"} or key in _KEYWORDS_ENDING_FROM_CLAUSE:
                     in_list[-1] = key == "FROM"
-                is_next = key in {"FROM", "LIKE", *_JOINS} or (key == "," and in_list[-1])
+                is_next = key in {"FROM", "LIKE", *_JOIN_KEYWORDS} or (key == "," and in_list[-1])
                 if key == "TABLE":
                     is_next, has_own_table = has_own_table, True
         return names
 
     # -- definitions ------------------------------------------------------------------------
 
-    def _definition(self) -> Effect:
-        verb, what, options = self.verb, self._read_object(), self.options
+    def _parse_ddl_statement(self) -> Effect:
+        verb, what, options = self.verb, self._read_object_kind(), self.options
         replaces, is_of_indexes = "REPLACE" in options, False
         if verb == "RENAME" and what not in {"TABLE", "USER"}:
             raise unreadable()
-        self._take_condition()
+        self._read_if_exists()
         if what == "DATABASE":
-            self._take_database(is_emptied=verb == "DROP" or replaces)
+            self._read_database_name(is_emptied=verb == "DROP" or replaces)
         elif what == "INDEX":
             self._reader.skip_past("ON")
-            self._take_table()
+            self._read_table_name()
         elif (verb, what) == ("RENAME", "TABLE"):
-            self._take_renames()
+            self._read_rename_pairs()
         elif (verb, what) == ("ALTER", "TABLE"):
             # With IGNORE, adding a unique index deletes duplicate rows.
-            is_of_indexes = self._take_clauses(self._take_table()) and "IGNORE" not in options
-        elif what in _NAMED_TABLES:
-            first = self._take_table()
-            self.subject = first if what in PROGRAMS else None
+            is_of_indexes = (
+                self._read_alter_table_clauses(self._read_table_name()) and "IGNORE" not in options
+            )
+        elif what in _TABLE_LIKE_OBJECT_KINDS:
+            first = self._read_table_name()
+            self.subject = first if what in STORED_PROGRAM_KINDS else None
             # In ANALYZE TABLE, UPDATE and DROP introduce the columns of a histogram.
-            while verb not in {"CREATE", "ALTER"} and self._take_next(_AFTER_NAME) == ",":
-                self._take_table()
-        elif what in PROGRAMS:
+            while (
+                verb not in {"CREATE", "ALTER"}
+                and self._skip_to_keyword(_TOKENS_AFTER_TABLE_NAME) == ","
+            ):
+                self._read_table_name()
+        elif what in STORED_PROGRAM_KINDS:
             self.subject = self._reader.name()
             # Read the table only for CREATE TRIGGER, because DROP TRIGGER does not name the table.
             if (verb, what) == ("CREATE", "TRIGGER"):
                 self._reader.skip_past("ON")
                 # The table is in the trigger's schema, not in the current schema.
-                self._take_table(self.subject.db)
+                self._read_table_name(self.subject.db)
         if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
             return Effect.ADMINISTERS
         keeps_rows = {
@@ -329,25 +351,25 @@ class Parser:
         }
         return Effect.DEFINES if keeps_rows.get(verb) or "TEMPORARY" in options else Effect.ALTERS
 
-    def _read_object(self) -> str:
+    def _read_object_kind(self) -> str:
         """Read the options after the verb, and return the kind of object, such as TABLE or VIEW."""
         reader = self._reader
-        while option := reader.take(*_OPTIONS):
+        while option := reader.take(*_DDL_OPTION_KEYWORDS):
             self.options.add(option)
         key = reader.advance()
         if key in _PROGRAM_OPTIONS:
-            while (key := self._advance()) not in PROGRAMS:
+            while (key := self._advance()) not in STORED_PROGRAM_KINDS:
                 if key == "=":  # Skip the value, because a definer may be named like a keyword.
                     reader.advance()
-        key = _SYNONYMS.get(key, key)
-        if key not in _OBJECTS:
+        key = _OBJECT_KIND_SYNONYMS.get(key, key)
+        if key not in _DDL_OBJECT_KINDS:
             raise unreadable()
         self.object = key
         if key == "PACKAGE" and reader.key() == "BODY" and reader.key(1) not in {"AS", "IS"}:
             reader.advance()
         return key
 
-    def _take_database(self, *, is_emptied: bool) -> None:
+    def _read_database_name(self, *, is_emptied: bool) -> None:
         reader = self._reader
         is_current = self.verb == "ALTER" and (
             reader.key() in _DATABASE_OPTIONS
@@ -360,43 +382,46 @@ class Parser:
         if is_emptied:
             self.names.append(self.subject)
 
-    def _take_renames(self) -> None:
+    def _read_rename_pairs(self) -> None:
         reader = self._reader
         while not self.renames or reader.take(","):
-            old = self._take_table()
-            reader.skip_wait()
+            old = self._read_table_name()
+            reader.skip_wait_clause()
             reader.expect("TO")
-            self.renames.append((old, self._take_table()))
-        if reader.has_more:
+            self.renames.append((old, self._read_table_name()))
+        if reader.has_buffered_data:
             raise unreadable()
 
-    def _take_clauses(self, table: Name) -> bool:
+    def _read_alter_table_clauses(self, table: Name) -> bool:
         """Read the rest of an ALTER TABLE, and return whether it only changes indexes or adds
         partitions.
         """
         reader, keeps_rest = self._reader, True
-        reader.skip_wait()
-        while reader.has_more:
+        reader.skip_wait_clause()
+        while reader.has_buffered_data:
             first, second = reader.key(), reader.key(1)
             if reader.take_all("REORGANIZE", "PARTITION"):
                 # New RANGE partitions must cover the old ranges. New LIST partitions need not, and
                 # then rows are lost.
-                self._take_next({"INTO"})
+                self._skip_to_keyword({"INTO"})
                 keeps_rest &= (reader.key(3), reader.key(4)) == ("VALUES", "LESS")
             else:
                 keeps_rest &= (
                     first in {"ALGORITHM", "LOCK"}
-                    or (first in {"ADD", "DROP"} and second in _INDEXES)
+                    or (first in {"ADD", "DROP"} and second in _INDEX_KEYWORDS)
                     or (first, second) == ("ADD", "PARTITION")
                 )
-            while (word := self._take_next({",", "DROP", "RENAME", "TABLE"})) not in {",", ""}:
+            while (word := self._skip_to_keyword({",", "DROP", "RENAME", "TABLE"})) not in {
+                ",",
+                "",
+            }:
                 if word == "DROP":
                     self.drops_constraint |= reader.key() in {"FOREIGN", "CONSTRAINT"}
                 # Record the table of an EXCHANGE PARTITION clause, because it exchanges its rows
                 # with a partition.
                 elif word == "TABLE":
-                    self._take_table()
+                    self._read_table_name()
                 elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
-                    self._skip("TO", "AS", "=")
-                    self.renames.append((table, self._take_table()))
+                    self._skip_keywords("TO", "AS", "=")
+                    self.renames.append((table, self._read_table_name()))
         return keeps_rest

@@ -13,20 +13,20 @@ from kingbus.statements.reader import (
 )
 from kingbus.statements.statement import Table, read_statement
 
-_DIALECT: Final = Dialect(sql_mode=0, charset=UTF8, reads_bodies=True)
-_WRITING: Final = frozenset({"INSERT", "UPDATE", "DELETE", "REPLACE", "CALL"})
-_BUILT_IN: Final = frozenset(
+_PROGRAM_BODY_DIALECT: Final = Dialect(sql_mode=0, charset=UTF8, reads_bodies=True)
+_WRITING_KEYWORDS: Final = frozenset({"INSERT", "UPDATE", "DELETE", "REPLACE", "CALL"})
+_HARMLESS_CALL_KEYWORDS: Final = frozenset(
     {"IF", "ELSEIF", "AND", "OR", "NOT", "IN", "IFNULL", "COALESCE", "CONCAT", "LOWER", "UPPER"}
     | {"TRIM", "LENGTH", "NOW", "UUID", "ROUND", "ABS", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP"}
 )
-_CHANGE: Final = re.compile(r"(?i)(?<!KEY )\b(?:INSERT|UPDATE|DELETE|REPLACE)\b")
-_CHANGES_MAX: Final = 20
+_DML_KEYWORD_PATTERN: Final = re.compile(r"(?i)(?<!KEY )\b(?:INSERT|UPDATE|DELETE|REPLACE)\b")
+_DML_KEYWORDS_MAX: Final = 20
 """The maximum number of keywords such as UPDATE in one statement of a trigger's body. The limit
 exists because the statement is parsed once for each such keyword.
 """
-_OF_SEQUENCE: Final = re.compile(r"(?i)\bNEXT\s+VALUE\b|\b(?:NEXTVAL|SETVAL)\b")
-_QUOTES: Final = frozenset("'\"")
-_WITHOUT_QUOTING: Final = str.maketrans(dict.fromkeys("'\"`[#/*-", "+"))
+_SEQUENCE_USE_PATTERN: Final = re.compile(r"(?i)\bNEXT\s+VALUE\b|\b(?:NEXTVAL|SETVAL)\b")
+_STRING_QUOTE_CHARACTERS: Final = frozenset("'\"")
+_MASK_QUOTES_AND_COMMENTS: Final = str.maketrans(dict.fromkeys("'\"`[#/*-", "+"))
 
 
 def may_write(body: str | None) -> bool:
@@ -35,13 +35,20 @@ def may_write(body: str | None) -> bool:
     `body` is None if the user may not see it. An unknown function counts as a write, because it may
     be a stored function. Advancing a sequence counts too.
     """
-    if not body or _OF_SEQUENCE.search(body):
+    if not body or _SEQUENCE_USE_PATTERN.search(body):
         return True
     # MySQL shows strings without their escapes, so text that looks like a string may be code.
-    texts = [body] if _QUOTES.isdisjoint(body) else [body, body.translate(_WITHOUT_QUOTING)]
+    texts = (
+        [body]
+        if _STRING_QUOTE_CHARACTERS.isdisjoint(body)
+        else [body, body.translate(_MASK_QUOTES_AND_COMMENTS)]
+    )
     try:
         return any(
-            _writes(StatementReader(text.encode(errors="replace"), "", _DIALECT)) for text in texts
+            _tokens_may_write(
+                StatementReader(text.encode(errors="replace"), "", _PROGRAM_BODY_DIALECT)
+            )
+            for text in texts
         )
     except RefusedStatementError:
         return True
@@ -51,17 +58,19 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
     """Return the tables that the body of a trigger or routine writes, and those that its writing
     statements read. Return None if they cannot all be determined.
     """
-    if not body or _OF_SEQUENCE.search(body):
+    if not body or _SEQUENCE_USE_PATTERN.search(body):
         return None
     code = without_comments(body)
     # In a string that is shown without its escapes, what looks like a comment may hide code.
-    if not _QUOTES.isdisjoint(body) and len(_CHANGE.findall(code)) < len(_CHANGE.findall(body)):
+    if not _STRING_QUOTE_CHARACTERS.isdisjoint(body) and len(
+        _DML_KEYWORD_PATTERN.findall(code)
+    ) < len(_DML_KEYWORD_PATTERN.findall(body)):
         return None
     tables: set[Table] = set()
     for piece in code.split(";"):
-        starts = [found.start() for found in _CHANGE.finditer(piece)]
+        starts = [found.start() for found in _DML_KEYWORD_PATTERN.finditer(piece)]
         head = piece[: starts[0]] if starts else piece
-        if len(starts) > _CHANGES_MAX or (head and may_write(head)):
+        if len(starts) > _DML_KEYWORDS_MAX or (head and may_write(head)):
             return None
         for start in starts:  # Try every match, because the first may be a word inside a string.
             statement = read_statement(piece[start:], schema)
@@ -72,12 +81,14 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
     return tables
 
 
-def _writes(reader: StatementReader) -> bool:
+def _tokens_may_write(reader: StatementReader) -> bool:
     previous = ""
-    while reader.has_more:
-        is_call = reader.has_name and reader.key(1) == "("
+    while reader.has_buffered_data:
+        is_call = reader.next_is_identifier and reader.key(1) == "("
         key = reader.advance()
-        if key in _WRITING or (is_call and (key not in _BUILT_IN or previous == ".")):
+        if key in _WRITING_KEYWORDS or (
+            is_call and (key not in _HARMLESS_CALL_KEYWORDS or previous == ".")
+        ):
             return True
         previous = key
     return False

@@ -12,33 +12,33 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
-    LOAD_BYTES,
+    LOAD_QUERY_EXTRA_BYTES,
     QUERY_POST_HEADER,
-    QUERY_SCHEMA_LENGTH,
-    QUERY_STATUS_LENGTH,
+    QUERY_SCHEMA_LENGTH_OFFSET,
+    QUERY_STATUS_LENGTH_OFFSET,
     status_variable_offsets,
 )
-from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, BytesLike
-from kingbus.binlog.table_map import TRUNCATED, uncompressed
-from kingbus.mysql.versions import version_of
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.table_map import TRUNCATED_EVENT_MESSAGE, decompress_mariadb_data
+from kingbus.mysql.versions import parse_server_version
 
-TEXT_BYTES_MAX: Final = 16 << 20
+STATEMENT_TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
 _TIME_ZONE, _MICROSECONDS, _MICROSECONDS_MARIADB = 5, 13, 128
-_GTID_FLAGS: Final = 130
+_GTID_FLAGS_STATUS_CODE: Final = 130
 _START_OR_ROLLBACK_ALTER: Final = 2 | 8
 _CHARSETS_BYTES: Final = 6
-_ANY_DATABASE: Final = bytes((_DATABASES, 254))
+_ANY_DATABASE_STATUS_VARIABLE: Final = bytes((_DATABASES, 254))
 """The status variable that replaces a list of databases, and makes a parallel replica apply the
 statement alone.
 """
-_NO_VARIABLE: Final = b"\xff"
+_STATUS_PADDING_BYTE: Final = b"\xff"
 """An unknown status variable code, used as padding. A server stops reading status variables
 there.
 """
 
 
-class Frame(IntEnum):
+class TransactionBoundary(IntEnum):
     """The role of a logged statement in its transaction. The statement begins the transaction
     (BEGIN), is a marker inside it (XA END), ends it (COMMIT), or does none of these.
     """
@@ -49,12 +49,13 @@ class Frame(IntEnum):
     ENDS = 3
 
 
-_XID: Final = rb" X'[0-9a-fA-F]*',X'[0-9a-fA-F]*',-?\d+"
-_COMPLETION: Final = re.compile(rb"XA (?:COMMIT|ROLLBACK)(%b)" % _XID)
+_XA_ID_REGEX: Final = rb" X'[0-9a-fA-F]*',X'[0-9a-fA-F]*',-?\d+"
+_XA_COMPLETION_PATTERN: Final = re.compile(rb"XA (?:COMMIT|ROLLBACK)(%b)" % _XA_ID_REGEX)
 # Servers generate these statements themselves, so they contain no comments.
-_FRAMES: Final = re.compile(
+_TRANSACTION_BOUNDARY_PATTERN: Final = re.compile(
     rb"(BEGIN|XA START%b)|(XA END%b)"
-    rb"|(COMMIT|ROLLBACK|XA (?:COMMIT|ROLLBACK)%b(?: ONE PHASE)?)" % (_XID, _XID, _XID)
+    rb"|(COMMIT|ROLLBACK|XA (?:COMMIT|ROLLBACK)%b(?: ONE PHASE)?)"
+    % (_XA_ID_REGEX, _XA_ID_REGEX, _XA_ID_REGEX)
 )
 
 
@@ -73,24 +74,28 @@ class Query:
     def decode(cls, event: BytesLike) -> "Query":
         """Split an event into its parts. Raises MalformedEventError."""
         if len(event) <= QUERY_POST_HEADER:
-            raise MalformedEventError(TRUNCATED)
-        is_load = event[EVENT_TYPE_AT] == EventType.EXECUTE_LOAD_QUERY
-        status = QUERY_POST_HEADER + (LOAD_BYTES if is_load else 0)
-        database = status + int.from_bytes(event[QUERY_STATUS_LENGTH:QUERY_POST_HEADER], "little")
-        text = database + event[QUERY_SCHEMA_LENGTH] + 1
+            raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
+        is_load = event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY
+        status = QUERY_POST_HEADER + (LOAD_QUERY_EXTRA_BYTES if is_load else 0)
+        database = status + int.from_bytes(
+            event[QUERY_STATUS_LENGTH_OFFSET:QUERY_POST_HEADER], "little"
+        )
+        text = database + event[QUERY_SCHEMA_LENGTH_OFFSET] + 1
         if text > len(event):
-            raise MalformedEventError(TRUNCATED)
+            raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         parts = event[:status], event[status:database], event[database : text - 1], event[text:]
         return cls(*map(bytes, parts))
 
     @property
     def _is_compressed(self) -> bool:
-        return self.head[EVENT_TYPE_AT] == EventType.QUERY_COMPRESSED
+        return self.head[EVENT_TYPE_OFFSET] == EventType.QUERY_COMPRESSED
 
     def text(self) -> bytes:
         """Return the statement's text, decompressed if necessary. Raises MalformedEventError."""
         if self._is_compressed:
-            return uncompressed(self.stored_text, 0, bytes_max=TEXT_BYTES_MAX, strict=True)
+            return decompress_mariadb_data(
+                self.stored_text, 0, bytes_max=STATEMENT_TEXT_BYTES_MAX, strict=True
+            )
         return self.stored_text
 
     @property
@@ -98,21 +103,23 @@ class Query:
         """Whether the statement was logged with an error code, which a replica expects to get
         too.
         """
-        return any(self.head[QUERY_SCHEMA_LENGTH + 1 : QUERY_STATUS_LENGTH])
+        return any(self.head[QUERY_SCHEMA_LENGTH_OFFSET + 1 : QUERY_STATUS_LENGTH_OFFSET])
 
     @property
     def is_unfinished(self) -> bool:
         """Whether the event starts or rolls back an ALTER that MariaDB logs in two phases."""
-        return bool(self._number(_GTID_FLAGS, 1) & _START_OR_ROLLBACK_ALTER)
+        return bool(
+            self._read_status_integer(_GTID_FLAGS_STATUS_CODE, 1) & _START_OR_ROLLBACK_ALTER
+        )
 
     @property
     def sql_mode(self) -> int:
-        return self._number(_SQL_MODE, 8)
+        return self._read_status_integer(_SQL_MODE, 8)
 
     @property
     def charset(self) -> int:
         """The number of the client's collation; 0 if unknown."""
-        return self._number(_CHARSETS, 2)
+        return self._read_status_integer(_CHARSETS, 2)
 
     @property
     def time_zone(self) -> bytes:
@@ -127,7 +134,9 @@ class Query:
         """The microseconds of the statement's NOW() as the Query event records them. The value is 0
         unless the statement has used them.
         """
-        return self._number(_MICROSECONDS, 3) or self._number(_MICROSECONDS_MARIADB, 3)
+        return self._read_status_integer(_MICROSECONDS, 3) or self._read_status_integer(
+            _MICROSECONDS_MARIADB, 3
+        )
 
     @property
     def opened_databases(self) -> tuple[str, ...]:
@@ -136,7 +145,7 @@ class Query:
         Empty if unknown: MariaDB has no such list, and MySQL gives up at a foreign key's parent.
         """
         at = status_variable_offsets(self.status).get(_DATABASES)
-        if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE[1:]}:
+        if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE_STATUS_VARIABLE[1:]}:
             return ()
         *names, _ = self.status[at + 1 :].split(b"\0", self.status[at])
         if len(names) != self.status[at] or not all(names):
@@ -151,12 +160,12 @@ class Query:
         character sets. The raw bytes are searched, because an unknown status variable would hide
         that list.
         """
-        if version_of(server_version).series not in {(5, 6), (5, 7)}:
+        if parse_server_version(server_version).series not in {(5, 6), (5, 7)}:
             return False
         at = status_variable_offsets(self.status).get(_CHARSETS)
         return at is not None and _DATABASES not in self.status[at + _CHARSETS_BYTES :]
 
-    def _number(self, variable: int, size: int) -> int:
+    def _read_status_integer(self, variable: int, size: int) -> int:
         at = status_variable_offsets(self.status).get(variable)
         return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
 
@@ -167,7 +176,7 @@ class Query:
         status = _replace_status_variable(
             _replace_status_variable(self.status, _DATABASES, b""), _INVOKER, b""
         )
-        return self._encode(status, b"", self.stored_text, pads=pads)
+        return self._encode_query_event(status, b"", self.stored_text, pads=pads)
 
     def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
         """Encode the event with this `database` and, unless it is None, a new `text`.
@@ -179,41 +188,45 @@ class Query:
         elif self._is_compressed:
             text = b"\x84" + len(text).to_bytes(4) + zlib.compress(text)
         status = _replace_status_variable(
-            _replace_status_variable(self.status, _DATABASES, _ANY_DATABASE), _INVOKER, b""
+            _replace_status_variable(self.status, _DATABASES, _ANY_DATABASE_STATUS_VARIABLE),
+            _INVOKER,
+            b"",
         )
-        return self._encode(status, database, text, pads=pads)
+        return self._encode_query_event(status, database, text, pads=pads)
 
-    def _encode(self, status: bytes, database: bytes, text: bytes, *, pads: bool) -> bytes:
+    def _encode_query_event(
+        self, status: bytes, database: bytes, text: bytes, *, pads: bool
+    ) -> bytes:
         if pads:
             text = text.ljust(len(self.stored_text))
             room = len(self.status) + len(self.database) + len(self.stored_text)
-            status = status.ljust(room - len(database) - len(text), _NO_VARIABLE)
+            status = status.ljust(room - len(database) - len(text), _STATUS_PADDING_BYTE)
         head = bytearray(self.head)
-        head[QUERY_SCHEMA_LENGTH] = len(database)
-        head[QUERY_STATUS_LENGTH:] = len(status).to_bytes(2, "little")
+        head[QUERY_SCHEMA_LENGTH_OFFSET] = len(database)
+        head[QUERY_STATUS_LENGTH_OFFSET:] = len(status).to_bytes(2, "little")
         return b"".join((head, status, database, b"\0", text))
 
 
-def frame_of(text: bytes) -> Frame:
+def classify_boundary_statement(text: bytes) -> TransactionBoundary:
     """Tell whether a statement begins a transaction, ends it, is a marker inside it, or is none of
     these.
     """
-    found = _FRAMES.fullmatch(text)
-    return Frame(found.lastindex or 0) if found else Frame.NONE
+    found = _TRANSACTION_BOUNDARY_PATTERN.fullmatch(text)
+    return TransactionBoundary(found.lastindex or 0) if found else TransactionBoundary.NONE
 
 
 def completed_xid(text: bytes) -> bytes:
     """Return the ID of the prepared XA transaction that this statement ends, or b"" if there is
     none.
     """
-    found = _COMPLETION.fullmatch(text)
+    found = _XA_COMPLETION_PATTERN.fullmatch(text)
     return found[1] if found else b""
 
 
-def bare_query(text: bytes, size: int = 0) -> bytes:
+def build_minimal_query_body(text: bytes, size: int = 0) -> bytes:
     """Build the body of a QUERY event that has only this text, padded to `size` bytes."""
-    head = bytes(QUERY_STATUS_LENGTH - HEADER_BYTES)
-    status = _NO_VARIABLE * (size - len(head) - len(text) - 3)
+    head = bytes(QUERY_STATUS_LENGTH_OFFSET - HEADER_BYTES)
+    status = _STATUS_PADDING_BYTE * (size - len(head) - len(text) - 3)
     return head + len(status).to_bytes(2, "little") + status + b"\0" + text
 
 
@@ -228,7 +241,7 @@ def _replace_status_variable(status: bytes, variable: int, by: bytes) -> bytes:
     if variable == _INVOKER:
         end += status[start]
         end += 1 + status[end]
-    elif status[start] != _ANY_DATABASE[1]:
+    elif status[start] != _ANY_DATABASE_STATUS_VARIABLE[1]:
         for _ in range(status[start]):
             end = status.index(0, end) + 1
     return status[: start - 1] + by + status[end:]

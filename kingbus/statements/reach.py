@@ -19,8 +19,8 @@ from kingbus.statements.reader import (
     RefusedStatementError,
     StatementReader,
     Token,
-    dialects,
-    tokens_of,
+    possible_dialects,
+    tokenize_statement,
 )
 from kingbus.statements.statement import Statement, Table, parse
 
@@ -28,14 +28,14 @@ _UP_TO_LAST_CALL_OR_QUERY: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|selec
 """Matches up to the last possible start of a call or subquery, so most rows of a long INSERT are
 not tokenized.
 """
-_NAMES: Final = frozenset({"word", "name", "quoted"})
-_BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
+_IDENTIFIER_TOKEN_KINDS: Final = frozenset({"word", "name", "quoted"})
+_TOKENS_BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
 """The tokens after which a name with a parenthesis is a type, or an alias with its columns."""
 _NO_TOKEN: Final = Token("", "", 0, 0)
 
 
 @dataclass(slots=True)
-class Reach:
+class ReferencedObjects:
     """The objects that a statement calls and reads.
 
     `functions` lists names that may be stored functions. `sources` lists names that may be views,
@@ -48,34 +48,38 @@ class Reach:
     """Whether the statement's text does not reveal what it calls and reads."""
 
 
-def reach_of(statement: Statement) -> Reach:
+def reach_of(statement: Statement) -> ReferencedObjects:
     """Find what a statement reads and calls. The result is empty if the statement computes no
     rows.
     """
-    reach = Reach(is_unknown=statement.has_unknown_tables)
+    reach = ReferencedObjects(is_unknown=statement.has_unknown_tables)
     is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")
     if not reach.is_unknown and (is_creation or statement.effect is Effect.WRITES):
         data = statement.text.encode(errors="replace")
         try:
-            for dialect in dialects(data, Dialect(sql_mode=statement.sql_mode, charset=UTF8)):
-                _read(data, statement.schema, dialect, reach)
+            for dialect in possible_dialects(
+                data, Dialect(sql_mode=statement.sql_mode, charset=UTF8)
+            ):
+                _collect_referenced_objects(data, statement.schema, dialect, reach)
         except RefusedStatementError:
             reach.is_unknown = True
     return reach
 
 
-def reach_in(reader: StatementReader) -> Reach:
+def read_referenced_objects(reader: StatementReader) -> ReferencedObjects:
     """Find the tables and views that a DML statement reads and the stored functions that it may
     call, using the reader's `sql_mode` and character set.
 
     Raises RefusedStatementError.
     """
-    reach = Reach()
-    _read(reader.data, reader.database, reader.dialect, reach)
+    reach = ReferencedObjects()
+    _collect_referenced_objects(reader.data, reader.database, reader.dialect, reach)
     return reach
 
 
-def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
+def _collect_referenced_objects(
+    data: bytes, schema: str, dialect: Dialect, into: ReferencedObjects
+) -> None:
     reader = StatementReader(data, schema, dialect)
     statement = parse(reader)
     verb, lead = statement.verb, _UP_TO_LAST_CALL_OR_QUERY.match(data)
@@ -86,7 +90,7 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
     # anything.
     may_call, has_query = verb not in {"CREATE", "LOAD"}, False
     before = deque([_NO_TOKEN] * 3, maxlen=3)
-    for number, token in enumerate(tokens_of(data, dialect)):
+    for number, token in enumerate(tokenize_statement(data, dialect)):
         if token.start >= lead.end():
             break
         key, previous = token.key, before[-1].key
@@ -109,7 +113,7 @@ def _called_name_range(opening: Token, first: Token, second: Token, name: Token)
     """Return the byte range of the name before a parenthesis, if it may be a stored function's
     name.
     """
-    if name.kind not in _NAMES or second.key in _BEFORE_ALIAS:
+    if name.kind not in _IDENTIFIER_TOKEN_KINDS or second.key in _TOKENS_BEFORE_ALIAS:
         return None
     if second.key == ".":
         return slice(first.start, name.end)

@@ -22,16 +22,16 @@ UTF8: Final = 45
 
 TOKENS_MAX: Final = 150_000
 """The most tokens that a reader keeps. To go back further, it tokenizes the text again."""
-_GENERATED: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
+_SERVER_GENERATED_PREFIXES: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
 
-_DOUBLE_BYTE: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
-_SHIFT_JIS: Final = re.compile(rb"(?:[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc])++")
-_WIDE_CHARACTERS: Final = {
+_GBK_CHARACTER_PATTERN: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
+_SHIFT_JIS_CHARACTER_PATTERN: Final = re.compile(rb"(?:[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc])++")
+_TWO_BYTE_PATTERNS_BY_CHARSET: Final = {
     "big5": re.compile(rb"(?:[\xa1-\xf9][\x40-\x7e\xa1-\xfe])++"),
-    "gbk": _DOUBLE_BYTE,
-    "gb18030": _DOUBLE_BYTE,
-    "shift_jis": _SHIFT_JIS,
-    "cp932": _SHIFT_JIS,
+    "gbk": _GBK_CHARACTER_PATTERN,
+    "gb18030": _GBK_CHARACTER_PATTERN,
+    "shift_jis": _SHIFT_JIS_CHARACTER_PATTERN,
+    "cp932": _SHIFT_JIS_CHARACTER_PATTERN,
 }
 """Patterns for the two-byte characters of the character sets whose second byte can look like a
 backslash or backtick.
@@ -39,7 +39,7 @@ backslash or backtick.
 
 # A source that skips a versioned comment logs it with a space in place of the "!". All other
 # versioned comments were therefore executed.
-_TOKEN: Final = r"""
+_SQL_TOKEN_REGEX: Final = r"""
     \s*+ (?:
     (?P<unsure> /\*M?[ ]\d{5} (?:(?!\*/).)*? /\* )      # skipped comments nest, others do not
   | (?P<opening> /\* EXECUTED (?:\d{5,6})? )
@@ -118,11 +118,11 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
         "LETTER": r"\w$\x80-\xff",
         "POWER": r"[eE][+-]?\d++",
     }
-    pattern = re.sub("|".join(parts), lambda found: parts[found[0]], _TOKEN)
+    pattern = re.sub("|".join(parts), lambda found: parts[found[0]], _SQL_TOKEN_REGEX)
     return re.compile(pattern.encode(), re.VERBOSE | re.DOTALL)
 
 
-def _may_have_space(word: bytes, charset: int) -> bool:
+def _may_contain_non_ascii_space(word: bytes, charset: int) -> bool:
     """Tell whether a word may contain a non-ASCII space.
 
     Some character sets have such a space, which would hide a keyword or change a name. A byte that
@@ -132,10 +132,10 @@ def _may_have_space(word: bytes, charset: int) -> bool:
     return text is None or bool(re.search(r"[\s\ufffd]", text))
 
 
-def tokens_of(text: bytes, dialect: Dialect) -> Iterator[Token]:
+def tokenize_statement(text: bytes, dialect: Dialect) -> Iterator[Token]:
     """Split a statement into tokens. Raises RefusedStatementError."""
     original = text
-    if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
+    if wide := _TWO_BYTE_PATTERNS_BY_CHARSET.get(charsets.codec_for_collation(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
     mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
@@ -153,13 +153,15 @@ def tokens_of(text: bytes, dialect: Dialect) -> Iterator[Token]:
             if has_ended:
                 raise unreadable()
             is_foreign = kind in {"word", "name"} and not found[kind].isascii()
-            if is_foreign and _may_have_space(original[slice(*found.span(kind))], dialect.charset):
+            if is_foreign and _may_contain_non_ascii_space(
+                original[slice(*found.span(kind))], dialect.charset
+            ):
                 raise unreadable()
             key = found[kind].upper().decode("latin-1") if kind in {"word", "sign"} else ""
             yield Token(kind, key, *found.span(kind))
 
 
-def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
+def possible_dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
     """Yield each combination of `sql_mode` and server flavor with which the source may have
     tokenized this statement, starting with the combination that the event states.
     """
@@ -168,7 +170,7 @@ def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
         yield replace(stated, is_mariadb=False)
     # After SET STATEMENT, the event has the new `sql_mode`, but the source parsed the text with the
     # old mode.
-    if b"\\" in text and _may_set_mode(text, stated):
+    if b"\\" in text and _may_set_sql_mode(text, stated):
         brackets = stated.sql_mode & MSSQL
         for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
             yield replace(stated, sql_mode=mode | brackets)
@@ -177,17 +179,17 @@ def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
 def logged_dialects(text: bytes, sql_mode: int, charset: int) -> Iterator[Dialect]:
     """Yield the possible dialects of an event's undecoded text. `charset` is 0 if it is unknown."""
     stated = Dialect(
-        sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY} else charset
+        sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY_COLLATION_ID} else charset
     )
-    yield from dialects(text, stated)
+    yield from possible_dialects(text, stated)
     # A statement that the server generates itself can be UTF-8, whatever the client's character
     # set.
-    is_foreign = not text.isascii() and charsets.codec_of(charset) != "utf-8"
-    if is_foreign and text.startswith(_GENERATED) and charsets.decode(text, UTF8):
+    is_foreign = not text.isascii() and charsets.codec_for_collation(charset) != "utf-8"
+    if is_foreign and text.startswith(_SERVER_GENERATED_PREFIXES) and charsets.decode(text, UTF8):
         yield replace(stated, charset=UTF8)
 
 
-def _may_set_mode(text: bytes, dialect: Dialect) -> bool:
+def _may_set_sql_mode(text: bytes, dialect: Dialect) -> bool:
     with suppress(RefusedStatementError):
         is_wrapped = StatementReader(text, "", dialect).take_all("SET", "STATEMENT")
         return is_wrapped and b"sql_mode" in text.lower()
@@ -217,7 +219,7 @@ class StatementReader:
         self.index = 0
         """The index of the next token that the reader will consume."""
         self.data = text
-        self._unread = tokens_of(text, dialect)
+        self._unread = tokenize_statement(text, dialect)
         self._tokens: list[Token] = []
         self._first = 0  # This is the index of the first token that is still in the buffer.
 
@@ -225,7 +227,11 @@ class StatementReader:
         if index < self._first:
             if index < 0:
                 return None
-            self._unread, self._tokens, self._first = tokens_of(self.data, self.dialect), [], 0
+            self._unread, self._tokens, self._first = (
+                tokenize_statement(self.data, self.dialect),
+                [],
+                0,
+            )
         while index - self._first >= len(self._tokens):
             token = next(self._unread, None)
             if token is None:
@@ -236,7 +242,7 @@ class StatementReader:
             self._tokens.append(token)
         return self._tokens[index - self._first]
 
-    def _decoded(self, token: Token) -> str:
+    def _decode_token_text(self, token: Token) -> str:
         data = self.data[token.start : token.end]
         text = data.decode() if data.isascii() else charsets.decode(data, self.dialect.charset)
         if text is None:
@@ -244,11 +250,11 @@ class StatementReader:
         return text
 
     @property
-    def has_more(self) -> bool:
+    def has_buffered_data(self) -> bool:
         return self._token(self.index) is not None
 
     @property
-    def has_name(self) -> bool:
+    def next_is_identifier(self) -> bool:
         """Whether the next token can be an identifier."""
         token = self._token(self.index)
         return token is not None and token.kind in {"word", "name", "quoted"}
@@ -299,17 +305,17 @@ class StatementReader:
         """Consume IF EXISTS or IF NOT EXISTS, and return whether either was there."""
         return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
 
-    def skip_wait(self) -> None:
+    def skip_wait_clause(self) -> None:
         """Consume MariaDB's WAIT with its number, or NOWAIT, if present."""
         if self.take("WAIT", "NOWAIT") == "WAIT":
             self.advance()
 
     def identifier(self) -> str:
-        if not self.has_name:
+        if not self.next_is_identifier:
             raise unreadable()
         token = self._tokens[self.index - self._first]
         self.index += 1
-        text = self._decoded(token)
+        text = self._decode_token_text(token)
         return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
 
     def name(self, database: str = "") -> Name:
@@ -318,15 +324,15 @@ class StatementReader:
         self.take(".")  # Skip a leading dot, because older servers accept `.table` as a table name.
         first = self.index
         db, table = database or self.database, self.identifier()
-        if self._has_part():
+        if self._has_qualified_name_part():
             self.index += 1
             db, table = table, self.identifier()
-            if self._has_part():
+            if self._has_qualified_name_part():
                 raise unreadable()
         parts = tuple(self.text(part, part + 1) for part in range(first, self.index, 2))
         return Name(db, table, parts, start, self.index)
 
-    def _has_part(self) -> bool:
+    def _has_qualified_name_part(self) -> bool:
         return self.key() == "." and self.key(1) != "*"
 
     def names(self) -> list[Name]:
@@ -338,7 +344,7 @@ class StatementReader:
 
     def finish(self) -> None:
         """Consume all remaining tokens."""
-        while self.has_more:
+        while self.has_buffered_data:
             self.index += 1
 
     def text(self, start: int, end: int) -> bytes:

@@ -7,14 +7,14 @@ from typing import Final
 from kingbus.statements.reader import Name
 from kingbus.statements.statement import ALL_TABLES, Statement
 
-PROGRAMS_MAX: Final = 100_000
+VIEWS_AND_TRIGGERS_MAX: Final = 100_000
 """The most views and triggers to remember. With more, every table counts as having a trigger."""
-WORDS: Final = (b"trigger", b"view", b"rename", b"drop")
+VIEW_AND_TRIGGER_KEYWORDS: Final = (b"trigger", b"view", b"rename", b"drop")
 """The keywords of which every statement that creates, renames or drops a view or trigger contains
 at least one. Only statements with the first two keywords can create such an object.
 """
 
-_VIEW: Final = ""
+_VIEW_PLACEHOLDER_NAME: Final = ""
 """The placeholder trigger name that marks a name as a view."""
 
 
@@ -37,56 +37,73 @@ class SideEffects:
         """The keywords that a statement must contain to affect the known views and triggers. As
         long as none is known, RENAME and DROP do not matter.
         """
-        return WORDS if self._known else WORDS[:2]
+        return VIEW_AND_TRIGGER_KEYWORDS if self._known else VIEW_AND_TRIGGER_KEYWORDS[:2]
 
     def writing_has_side_effects(self, db: str, table: str) -> bool:
         """Tell whether writing to this name may have side effects, because it is a view or has a
         trigger.
         """
-        return self._count >= PROGRAMS_MAX or _folded(db, table) in self._known
+        return (
+            self._count >= VIEWS_AND_TRIGGERS_MAX or _casefold_table_name(db, table) in self._known
+        )
 
     def reading_has_side_effects(self, db: str, table: str) -> bool:
         """Tell whether reading this name may have side effects, because it is a view that may call
         functions.
         """
-        return any(trigger == _VIEW for _, _, trigger in self._known.get(_folded(db, table), ()))
+        return any(
+            trigger == _VIEW_PLACEHOLDER_NAME
+            for _, _, trigger in self._known.get(_casefold_table_name(db, table), ())
+        )
 
     def take(self, statement: Statement) -> None:
         verb, what, subject = statement.verb, statement.object, statement.subject
-        if self._count >= PROGRAMS_MAX or "TEMPORARY" in statement.options:
+        if self._count >= VIEWS_AND_TRIGGERS_MAX or "TEMPORARY" in statement.options:
             return
         if verb == "DROP" and what == "TRIGGER" and subject:
-            self._forget(Name(subject.db, ALL_TABLES), subject.table)
+            self._forget_views_and_triggers(Name(subject.db, ALL_TABLES), subject.table)
         elif verb == "DROP" and what in {"TABLE", "VIEW", "DATABASE"}:
             for name in statement.names:
-                self._forget(name, _VIEW if what == "VIEW" else None, keeps_view=what == "TABLE")
+                self._forget_views_and_triggers(
+                    name,
+                    _VIEW_PLACEHOLDER_NAME if what == "VIEW" else None,
+                    keeps_view=what == "TABLE",
+                )
         elif what in {"TRIGGER", "VIEW"} and subject and statement.names:
-            self._add(statement.names[0], _VIEW if what == "VIEW" else subject.table)
+            self._add(
+                statement.names[0], _VIEW_PLACEHOLDER_NAME if what == "VIEW" else subject.table
+            )
         for old, new in statement.renames:
-            moved = list(self._known.get(_folded(old.db, old.table), ()))
-            self._forget(old)
+            moved = list(self._known.get(_casefold_table_name(old.db, old.table), ()))
+            self._forget_views_and_triggers(old)
             for _, _, trigger in moved:
                 self._add(new, trigger)
 
     def _add(self, name: Name, trigger: str) -> None:
-        own = self._known.setdefault(_folded(name.db, name.table), set())
+        own = self._known.setdefault(_casefold_table_name(name.db, name.table), set())
         if (entry := (name.db, name.table, trigger)) not in own:
             own.add(entry)
             self._count += 1
 
-    def _forget(self, name: Name, only: str | None = None, *, keeps_view: bool = False) -> None:
+    def _forget_views_and_triggers(
+        self, name: Name, only: str | None = None, *, keeps_view: bool = False
+    ) -> None:
         """Forget the triggers and views of a table or schema, or only the trigger named `only`."""
-        key, is_schema = _folded(name.db, name.table), name.table == ALL_TABLES
+        key, is_schema = _casefold_table_name(name.db, name.table), name.table == ALL_TABLES
         for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
             own = self._known.get(each, set())
             for db, table, trigger in list(own):
                 is_named = db == name.db and (is_schema or table == name.table)
-                if is_named and only in {None, trigger} and not (keeps_view and trigger == _VIEW):
+                if (
+                    is_named
+                    and only in {None, trigger}
+                    and not (keeps_view and trigger == _VIEW_PLACEHOLDER_NAME)
+                ):
                     own.remove((db, table, trigger))
                     self._count -= 1
             if not own:
                 self._known.pop(each, None)
 
 
-def _folded(db: str, table: str) -> tuple[str, str]:
+def _casefold_table_name(db: str, table: str) -> tuple[str, str]:
     return db.casefold(), table.casefold()

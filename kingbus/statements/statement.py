@@ -12,9 +12,9 @@ from typing import Final
 
 from kingbus.binlog import charsets
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import LOAD_BYTES, QUERY_POST_HEADER, QueryHead, query_text
+from kingbus.binlog.events import LOAD_QUERY_EXTRA_BYTES, QUERY_POST_HEADER, QueryHead, query_text
 from kingbus.binlog.payload import EVENT_BYTES_MAX
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, uncompressed
+from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, decompress_mariadb_data
 from kingbus.statements import parser
 from kingbus.statements.parser import Effect, Parser
 from kingbus.statements.query_events import Query
@@ -24,20 +24,20 @@ from kingbus.statements.reader import (
     Name,
     RefusedStatementError,
     StatementReader,
-    dialects,
+    possible_dialects,
 )
 
 DDL: Final = "ddl"
 INSERT: Final = "insert"
 UPDATE: Final = "update"
 DELETE: Final = "delete"
-KINDS: Final = (DDL, INSERT, UPDATE, DELETE)
+CHANGE_KINDS: Final = (DDL, INSERT, UPDATE, DELETE)
 ALL_TABLES: Final = parser.ALL_TABLES
 QUERIES: Final = frozenset(
     {EventType.QUERY, EventType.EXECUTE_LOAD_QUERY, EventType.QUERY_COMPRESSED}
 )
 
-_KINDS: Final = {
+_CHANGE_KINDS_BY_VERB: Final = {
     "INSERT": INSERT,
     "REPLACE": INSERT,
     "LOAD": INSERT,
@@ -116,7 +116,7 @@ class Statement:
         """The kind of change that the statement makes: "ddl", "insert", "update" or "delete". It is
         "" for a statement that changes nothing by itself, such as BEGIN.
         """
-        return "" if self.effect is Effect.NONE else _KINDS.get(self.verb, DDL)
+        return "" if self.effect is Effect.NONE else _CHANGE_KINDS_BY_VERB.get(self.verb, DDL)
 
     @property
     def is_unreadable(self) -> bool:
@@ -127,7 +127,7 @@ class Statement:
         """Whether the statement may change any table, and not only those in `tables`."""
         return self.effect in {Effect.CALLS, Effect.UNREADABLE}
 
-    def may_name(self, table: Table) -> bool:
+    def may_change_table(self, table: Table) -> bool:
         """Tell whether the statement changes this table, or may do so because its tables are
         unknown.
         """
@@ -138,7 +138,7 @@ class Statement:
         does.
         """
         alters = self.effect in {Effect.EMPTIES, Effect.ALTERS, Effect.UNREADABLE}
-        return alters and self.may_name(table)
+        return alters and self.may_change_table(table)
 
 
 def is_begin(event: bytes) -> bool:
@@ -157,14 +157,17 @@ def statement_of(event: bytes) -> Statement:
     """Parse the statement in a query event without its checksum. Raises MalformedEventError."""
     type_, plain = event[4], event
     if type_ == EventType.EXECUTE_LOAD_QUERY:
-        plain = event[:QUERY_POST_HEADER] + event[QUERY_POST_HEADER + LOAD_BYTES :]
+        plain = event[:QUERY_POST_HEADER] + event[QUERY_POST_HEADER + LOAD_QUERY_EXTRA_BYTES :]
     head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
-        data = uncompressed(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
+        data = decompress_mariadb_data(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
     # `sql_mode` determines the meaning of backslashes and brackets, and for DDL the columns' types
     # and defaults.
     sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
-    text, schema = charsets.text_of(data, head.collation), head.schema.decode(errors="replace")
+    text, schema = (
+        charsets.decode_for_display(data, head.collation),
+        head.schema.decode(errors="replace"),
+    )
     found = read_statement(text, schema, sql_mode=sql_mode)
     if found.kind != DDL:
         return found
@@ -177,7 +180,7 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
     data = text.encode(errors="replace")
     found, *others = (
         parse(StatementReader(data, schema, dialect), text=text)
-        for dialect in dialects(data, Dialect(sql_mode=sql_mode, charset=UTF8))
+        for dialect in possible_dialects(data, Dialect(sql_mode=sql_mode, charset=UTF8))
     )
     for other in others:
         found = _merge_parses(found, other)

@@ -48,11 +48,11 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
     table.
     """
     reader.index = table.end
-    reader.skip_wait()
+    reader.skip_wait_clause()
     found = Definition(reader.index)
     if reader.take("LIKE") or reader.take_all("(", "LIKE"):
         found.needs.append(reader.name())
-    while reader.has_more and not found.has_query:
+    while reader.has_buffered_data and not found.has_query:
         match reader.advance():
             case "SELECT":
                 found.has_query = True
@@ -63,13 +63,13 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
                 reader.expect("(")
                 found.merged += [] if reader.take(")") else reader.names()
             case "FOREIGN" | "REFERENCES" if reader.key(-2) != "DROP":
-                found.foreign_keys.append(_foreign_key(reader, table))
-            case key if _begins_sequence(reader, key):
+                found.foreign_keys.append(_read_foreign_key(reader, table))
+            case key if _starts_sequence_reference(reader, key):
                 found.needs.append(reader.name())
     return found
 
 
-def _begins_sequence(reader: StatementReader, key: str) -> bool:
+def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
     if key in _SEQUENCE_FUNCTIONS:
         # An index may also be named like a sequence function, and so may a column with an indexed
         # prefix.
@@ -78,7 +78,7 @@ def _begins_sequence(reader: StatementReader, key: str) -> bool:
     return key in {"NEXT", "PREVIOUS"} and reader.take_all("VALUE", "FOR")
 
 
-def _foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
+def _read_foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
     """Read a foreign key, after FOREIGN or after REFERENCES in a column's definition."""
     back = next((count for count in (2, 3) if reader.key(-count) == "CONSTRAINT"), 1)
     start = reader.index - back - (reader.key(-back - 1) == "ADD")
@@ -121,7 +121,9 @@ def only_recreates_keys(reader: StatementReader, keys: list[ForeignKey], body: i
     return bool(keys) and keys[-1].end == reader.index
 
 
-def text_without(reader: StatementReader, keys: list[ForeignKey], body: int) -> bytes:
+def remove_foreign_keys_from_text(
+    reader: StatementReader, keys: list[ForeignKey], body: int
+) -> bytes:
     """Return the statement's text without these foreign keys, or b"" if nothing else remains.
 
     `body` is the number of the first token after the table's name.

@@ -26,14 +26,20 @@ from threading import Lock
 from kingbus.crc import crc32
 from kingbus.inputs.units import format_size
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import FORM_BYTES_MAX, AtRest, Keyring, PackedData, Packer
+from kingbus.storage.at_rest import (
+    ENCODING_OVERHEAD_BYTES_MAX,
+    CompressedEntryData,
+    EntryEncoder,
+    Keyring,
+    LogEncodingSettings,
+)
 from kingbus.storage.errors import NoRoomError, StorageError
-from kingbus.storage.files import Buffer, FileSystem, is_no_room, write_all
+from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, write_all
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
     HARD_STATE_BYTES,
     HEADER_BYTES,
-    SYNCED_BYTES,
+    SYNC_MARK_RECORD_BYTES,
     LogStart,
     RecordKind,
     SyncedMark,
@@ -43,19 +49,19 @@ from kingbus.storage.record import (
     pack_record,
 )
 from kingbus.storage.segment import (
-    NEXT_NAME,
-    SYNCED_NAME,
+    PREALLOCATED_SEGMENT_FILE,
+    SYNC_MARK_FILE,
     Segment,
     SegmentHeader,
     SegmentIndex,
     pack_footer,
     segment_name,
 )
-from kingbus.storage.zeros_ahead import ZerosAhead
+from kingbus.storage.zeros_ahead import SegmentZeroFiller
 
-__all__ = ["Appender", "Change", "pack_head"]
+__all__ = ["Appender", "Change", "encode_segment_head"]
 
-COPY_BYTES_MAX = 4096
+INLINE_BODY_BYTES_MAX = 4096
 """Entry bodies up to this size are copied into the buffer that holds their headers. One buffer for
 many records costs the kernel less than two buffers for each record.
 """
@@ -63,7 +69,9 @@ FOOTER_SPACE_DIVISOR = 128
 """Before a segment is closed, the disk must have the segment's size divided by this number free.
 The space is for the segment's footer, an index that takes 16 bytes for every 128 or more entries.
 """
-_ENTRY_OVERHEAD_MAX = SYNCED_BYTES + HEADER_BYTES + FORM_BYTES_MAX + HARD_STATE_BYTES
+_ENTRY_OVERHEAD_MAX = (
+    SYNC_MARK_RECORD_BYTES + HEADER_BYTES + ENCODING_OVERHEAD_BYTES_MAX + HARD_STATE_BYTES
+)
 """The maximum number of bytes that writing one entry adds to the entry's own data."""
 
 
@@ -106,7 +114,7 @@ class Appender:
         member_id: int,
         may_preallocate: Callable[[int], bool],
         load_index: Callable[[Segment], SegmentIndex],
-        at_rest: AtRest,
+        at_rest: LogEncodingSettings,
         keys: Keyring,
     ) -> None:
         self._files = files
@@ -117,8 +125,10 @@ class Appender:
         self._may_preallocate = may_preallocate
         self._load_index = load_index
         self._at_rest = at_rest
-        self.packer = Packer(at_rest, keys, files.random_bytes) if at_rest.transforms else None
-        self._zeros = ZerosAhead(
+        self.packer = (
+            EntryEncoder(at_rest, keys, files.random_bytes) if at_rest.transforms else None
+        )
+        self._zeros = SegmentZeroFiller(
             files, segment_bytes=segment_bytes, is_enabled=files.overwrites_in_place(directory)
         )
 
@@ -162,7 +172,7 @@ class Appender:
 
     def create(self) -> None:
         """Create the first segment file of a new, empty Raft log."""
-        self._open_mark()
+        self._open_sync_mark_file()
         self._indexed_whole = True
         self._begin_segment(
             first_index=self.log_start.index + 1,
@@ -178,19 +188,19 @@ class Appender:
         """Continue writing after the last valid record of the last segment, which must be
         durable.
         """
-        self._open_mark()
+        self._open_sync_mark_file()
         self._fd = fd
         self._offset = self._start = self._synced = offset
         self._marked = 0
         self._previous = previous
         self.last_index = last_index
-        self._fresh_end = head_end + SYNCED_BYTES
+        self._fresh_end = head_end + SYNC_MARK_RECORD_BYTES
         header = self.active.header
         self._is_of_form = (header.transforms, header.key_id) == (
             self._at_rest.transforms,
             self._at_rest.key_id,
         )
-        self._preallocate_next()
+        self._preallocate_if_allowed()
 
     @property
     def active(self) -> Segment:
@@ -231,23 +241,23 @@ class Appender:
         and the log begins again after `log_start`, which counts as committed.
         """
         self._make_room(entries, log_start, restart=restart)
-        mark = self._mark()
+        mark = self._take_savepoint()
         self._rolled = False
         try:
             change = self._write(entries, hard_state, log_start, restart=restart)
         except OSError as error:
-            if not is_no_room(error) or self._rolled:
+            if not is_out_of_disk_space(error) or self._rolled:
                 raise
             self._roll_back(mark)
             self.space_exhausted = True
-            raise self._no_room(str(error)) from error
+            raise self._make_disk_full_error(str(error)) from error
         if sync:
-            self._sync()
+            self._sync_active_segment()
         if self._next_ready:
             self.space_exhausted = False
         return self._finish_change(change)
 
-    def append_steady(self, entry: Entry, hard_state: HardState) -> tuple[int, int] | None:
+    def append_single_entry(self, entry: Entry, hard_state: HardState) -> tuple[int, int] | None:
         """Append and sync one entry that continues the log and fits into the active segment.
 
         This is the fast path of `append`. Returns the offset of the entry's record and the new end
@@ -286,19 +296,25 @@ class Appender:
             previous=self._previous,
             state=hard_state if hard_state.commit != known.commit else None,
         )
-        end = start + SYNCED_BYTES + HEADER_BYTES + length + (HARD_STATE_BYTES if after else 0)
+        end = (
+            start
+            + SYNC_MARK_RECORD_BYTES
+            + HEADER_BYTES
+            + length
+            + (HARD_STATE_BYTES if after else 0)
+        )
         files, fd = self._files, self._fd
         try:
             written = files.pwritev(fd, (before, data, after), start)
             if start + written != end:
                 write_all(files, fd, [(before + data + after)[written:]], start + written)
         except OSError as error:
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 raise
             if packer is not None and mark is not None:
                 packer.data_bytes, packer.stored_bytes = mark
             self.space_exhausted = True
-            raise self._no_room(str(error)) from error
+            raise self._make_disk_full_error(str(error)) from error
         if end > self._zeros.due_after:
             self._zeros.extend(fd, synced=self._synced, end=end)
         began = time.perf_counter()
@@ -308,7 +324,7 @@ class Appender:
         self._previous, self.last_index, self.hard_state = crc, entry.index, hard_state
         if self._next_ready:
             self.space_exhausted = False
-        return start + SYNCED_BYTES, end
+        return start + SYNC_MARK_RECORD_BYTES, end
 
     def _write(
         self,
@@ -324,23 +340,25 @@ class Appender:
             state = hard_state or self.hard_state
             # The segment's head becomes durable before the entries do, so the hard state in the
             # head must not count those entries as committed.
-            self._restart(change, log_start, HardState(state.term, state.vote, log_start.index))
+            self._replace_with_empty_log(
+                change, log_start, HardState(state.term, state.vote, log_start.index)
+            )
             hard_state = state if state.commit > log_start.index else None
             log_start = None
         if entries or log_start is not None or hard_state is not None:
             self._begin_write()
-            self._put_entries(entries)
+            self._buffer_entries(entries)
             if log_start is not None:
                 assert log_start.index >= self.log_start.index, (log_start, self.log_start)
                 self.log_start = log_start
-                self._put_record(RecordKind.LOG_START, log_start.pack())
+                self._buffer_record(RecordKind.LOG_START, log_start.pack())
             if hard_state is not None:
                 assert hard_state.term >= self.hard_state.term, (hard_state, self.hard_state)
                 self.hard_state = hard_state
                 # The hard state is written last, so that the commit index never refers to missing
                 # entries.
-                self._put_record(RecordKind.HARD_STATE, pack_hard_state(hard_state))
-            self._flush()
+                self._buffer_record(RecordKind.HARD_STATE, pack_hard_state(hard_state))
+            self._write_buffered_records()
         return change
 
     # Handling a full disk
@@ -353,8 +371,8 @@ class Appender:
         Raises NoRoomError, with the log unchanged, if it does not.
         """
         # The savings of compression are unknown, so assume the largest overhead for each entry.
-        around = HEADER_BYTES + (FORM_BYTES_MAX if self.packer is not None else 0)
-        needed = SYNCED_BYTES + HARD_STATE_BYTES
+        around = HEADER_BYTES + (ENCODING_OVERHEAD_BYTES_MAX if self.packer is not None else 0)
+        needed = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
         needed += sum(around + len(entry.data) for entry in entries)
         needed += HEADER_BYTES + len(log_start.pack()) if log_start is not None else 0
         below = any(entry.index < self.active.first_index for entry in entries)
@@ -364,8 +382,8 @@ class Appender:
             return
         free = self._files.free_bytes(self._directory)
         if not self._next_ready:
-            if not self._reserve_next():
-                raise self._no_room("no room for another segment")
+            if not self._allocate_next_segment():
+                raise self._make_disk_full_error("no room for another segment")
             free = self._files.free_bytes(self._directory)
         # The next segment is already allocated. Whatever does not fit there needs further ones.
         # Unused space at the end of segments is ignored.
@@ -373,12 +391,12 @@ class Appender:
         segments = -(-more // self._segment_bytes)
         if free < self._segment_bytes // FOOTER_SPACE_DIVISOR + segments * self._segment_bytes:
             self.space_exhausted = True
-            raise self._no_room(f"only {format_size(free)} is free")
+            raise self._make_disk_full_error(f"only {format_size(free)} is free")
 
-    def _no_room(self, reason: str) -> NoRoomError:
+    def _make_disk_full_error(self, reason: str) -> NoRoomError:
         return NoRoomError(f"the disk of {self._directory} is full: {reason}")
 
-    def _mark(self) -> "_Savepoint":
+    def _take_savepoint(self) -> "_Savepoint":
         assert not self._small, "flush first"
         assert not self._buffers
         return _Savepoint(
@@ -404,7 +422,9 @@ class Appender:
         self._buffers = []
         self._change = None
 
-    def _restart(self, change: Change, log_start: LogStart, hard_state: HardState) -> None:
+    def _replace_with_empty_log(
+        self, change: Change, log_start: LogStart, hard_state: HardState
+    ) -> None:
         """Replace the log with an empty log that begins after `log_start`.
 
         The change is atomic: it takes effect when the new segment's file is renamed. Until then the
@@ -444,22 +464,22 @@ class Appender:
         """
         # Try again to preallocate the next segment file, because the disk may have free space
         # again.
-        self._preallocate_next()
+        self._preallocate_if_allowed()
         if self._next_ready:
             self.space_exhausted = False
         if self._marked == self._offset:
             return False
-        self._sync()
-        before = self._mark()
+        self._sync_active_segment()
+        before = self._take_savepoint()
         try:
-            self._put_mark()
-            self._flush()
+            self._buffer_sync_mark()
+            self._write_buffered_records()
         except OSError as error:
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 raise
             self._roll_back(before)
             return False
-        self._sync()
+        self._sync_active_segment()
         header = self.active.header
         mark = SyncedMark(
             segment_id=header.segment_id, position=header.sequence, synced=self._offset
@@ -470,9 +490,9 @@ class Appender:
         self._marked = self._offset
         return True
 
-    def _open_mark(self) -> None:
-        path = self._directory / SYNCED_NAME
-        exists = SYNCED_NAME in self._files.names(self._directory)
+    def _open_sync_mark_file(self) -> None:
+        path = self._directory / SYNC_MARK_FILE
+        exists = SYNC_MARK_FILE in self._files.names(self._directory)
         self._mark_fd = self._files.open(path, create=not exists, write=True)
 
     def close(self) -> None:
@@ -482,7 +502,7 @@ class Appender:
                 self._files.close(fd)
         self._fd = self._mark_fd = -1
 
-    def drop_before(self, index: int) -> list[Segment]:
+    def drop_segments_before(self, index: int) -> list[Segment]:
         """Drop the segment files that hold only Raft log entries below `index` from the list, and
         return them for deletion.
         """
@@ -528,26 +548,26 @@ class Appender:
         """Buffer the sync mark that begins every write, starting a new segment first if
         necessary.
         """
-        room = SYNCED_BYTES + HARD_STATE_BYTES
+        room = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
         is_full = self._offset + room > self._segment_bytes and self._offset > self._fresh_end
         if is_full or not self._is_of_form:
-            self._roll(self.last_index + 1)
-        self._put_mark()
+            self._roll_over_segment(self.last_index + 1)
+        self._buffer_sync_mark()
 
-    def _put_mark(self) -> None:
+    def _buffer_sync_mark(self) -> None:
         mark = SyncedMark(
             segment_id=self.active.header.segment_id, position=self._offset, synced=self._synced
         )
-        self._put_record(RecordKind.SYNCED, mark.pack())
+        self._buffer_record(RecordKind.SYNCED, mark.pack())
 
-    def _put_record(self, kind: RecordKind, body: bytes) -> None:
+    def _buffer_record(self, kind: RecordKind, body: bytes) -> None:
         record, self._previous = pack_record(kind, body, self._previous)
         self._small += record
         self._offset += len(record)
 
-    def _put_entries(self, entries: Sequence[Entry]) -> None:
+    def _buffer_entries(self, entries: Sequence[Entry]) -> None:
         packer = self.packer
-        packed: PackedData | None = None
+        packed: CompressedEntryData | None = None
         flags = 0
         for entry in entries:
             data = entry.data
@@ -557,15 +577,15 @@ class Appender:
                 packed = self._pack_entry(packer, entry)
                 flags, length = (packed.flags, packed.size) if packed else (0, length)
             if length > BODY_BYTES_MAX:
-                raise _too_large(index, length)
+                raise _make_entry_too_large_error(index, length)
             assert self.log_start.index < index <= self.last_index + 1, (index, self.last_index)
             size = HEADER_BYTES + length
             if index < self.active.first_index or (
                 self._offset + size > self._segment_bytes and self._offset > self._fresh_end
             ):
-                self._flush()
-                self._roll(index)
-                self._put_mark()
+                self._write_buffered_records()
+                self._roll_over_segment(index)
+                self._buffer_sync_mark()
             checksum = entry.checksum
             if packed is not None:
                 assert packer is not None
@@ -587,7 +607,7 @@ class Appender:
                 flags=flags,
             )
             self._small += header
-            if length <= COPY_BYTES_MAX:
+            if length <= INLINE_BODY_BYTES_MAX:
                 self._small += data
             else:
                 self._buffers += (self._small, data)
@@ -596,7 +616,7 @@ class Appender:
             self.last_index = index
 
     @staticmethod
-    def _pack_entry(packer: Packer, entry: Entry) -> PackedData | None:
+    def _pack_entry(packer: EntryEncoder, entry: Entry) -> CompressedEntryData | None:
         """Prepare a Raft log entry's data for compression and encryption, or return None to store
         the data unchanged.
 
@@ -605,10 +625,10 @@ class Appender:
         if entry.type is not EntryType.NORMAL or not entry.data:
             return None
         if len(entry.data) > BODY_BYTES_MAX:
-            raise _too_large(entry.index, len(entry.data))
+            raise _make_entry_too_large_error(entry.index, len(entry.data))
         return packer.pack(entry.data, entry.checksum)
 
-    def _flush(self) -> None:
+    def _write_buffered_records(self) -> None:
         """Write all buffered records to the active segment's file."""
         self._buffers.append(self._small)
         self._small = bytearray()
@@ -617,7 +637,7 @@ class Appender:
         self._buffers = []
         self._start = end
 
-    def _sync(self) -> None:
+    def _sync_active_segment(self) -> None:
         if self._synced == self._start:
             return
         if self._start > self._zeros.due_after:
@@ -629,7 +649,7 @@ class Appender:
 
     # Closing a segment and beginning the next
 
-    def _roll(self, first_index: int) -> None:
+    def _roll_over_segment(self, first_index: int) -> None:
         """Continue in a new segment, whose first entry will have the index `first_index`.
 
         Every segment that begins at or after that index becomes obsolete, including the active
@@ -641,7 +661,7 @@ class Appender:
         assert change is not None
         sequence = self.active.sequence + 1
         if first_index > self.active.first_index:
-            self._close_active(change)
+            self._close_active_segment(change)
         keep = len(self.segments)
         while keep and self.segments[keep - 1].first_index >= first_index:
             keep -= 1
@@ -652,7 +672,7 @@ class Appender:
             previous_term = self.log_start.term
         else:
             assert previous is not None, (first_index, self.log_start)
-            previous_term = self._closed_index(previous).term(first_index - 1)
+            previous_term = self._get_closed_segment_index(previous).term(first_index - 1)
         self._begin_segment(
             first_index=first_index,
             previous=previous,
@@ -665,20 +685,20 @@ class Appender:
     def _pending_indexes(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
         return self._change.indexes if self._change is not None else []
 
-    def _closed_index(self, segment: Segment) -> SegmentIndex:
+    def _get_closed_segment_index(self, segment: Segment) -> SegmentIndex:
         for closed, index, _, _ in self._pending_indexes():
             if closed is segment:
                 return index
         return self._load_index(segment)
 
-    def _end_of(self, segment: Segment) -> int:
+    def _get_segment_end_offset(self, segment: Segment) -> int:
         for closed, _, end, _ in self._pending_indexes():
             if closed is segment:
                 return end
         self._load_index(segment)  # Loading the index also sets `segment.end`.
         return segment.end
 
-    def _close_active(self, change: Change) -> None:
+    def _close_active_segment(self, change: Change) -> None:
         """Close the active segment: write its index after the records, truncate the file and sync
         it.
         """
@@ -705,7 +725,7 @@ class Appender:
             first_index=first_index,
             previous_sequence=previous.sequence if previous else 0,
             previous_term=previous_term,
-            previous_end=self._end_of(previous) if previous else 0,
+            previous_end=self._get_segment_end_offset(previous) if previous else 0,
             segment_id=self._files.random_bytes(16),
             cluster_id=self._cluster_id,
             member_id=self._member_id,
@@ -713,7 +733,7 @@ class Appender:
             key_id=self._at_rest.key_id,
         )
         self._rolled = True
-        files, waiting = self._files, self._directory / NEXT_NAME
+        files, waiting = self._files, self._directory / PREALLOCATED_SEGMENT_FILE
         with self._taking_next:
             is_ready, self._next_ready = self._next_ready, False
         if is_ready:
@@ -721,7 +741,7 @@ class Appender:
         else:
             fd = files.open(waiting, create=True)
             files.allocate(fd, self._segment_bytes)
-        head, crc = pack_head(header, self.log_start, self.hard_state)
+        head, crc = encode_segment_head(header, self.log_start, self.hard_state)
         end = write_all(files, fd, [head], 0)
         files.fsync(fd)
         path = self._directory / segment_name(sequence, first_index)
@@ -734,13 +754,13 @@ class Appender:
         self._offset = self._start = self._synced = self._marked = end
         self._zeros.begin_segment()
         self._previous = crc
-        self._fresh_end = end + SYNCED_BYTES
+        self._fresh_end = end + SYNC_MARK_RECORD_BYTES
         self._index = SegmentIndex(first_index)
         self._indexed_whole = True
         self._is_of_form = True
-        self._preallocate_next()
+        self._preallocate_if_allowed()
 
-    def _preallocate_next(self) -> None:
+    def _preallocate_if_allowed(self) -> None:
         """Preallocate the next segment file if the configured disk space (`reserve-data-size`)
         allows it.
 
@@ -751,25 +771,25 @@ class Appender:
         closing = {segment: size for segment, _, _, size in self._pending_indexes()}
         closed = sum(closing.get(segment, segment.file_bytes) for segment in self.segments[:-1])
         if self._may_preallocate(closed):
-            self._reserve_next()
+            self._allocate_next_segment()
         elif self.space_exhausted:
             # The configured space (`reserve-data-size`) allows no further segment, so only check
             # whether the disk itself is still full.
             free = self._files.free_bytes(self._directory)
             self.space_exhausted = free < self._segment_bytes
 
-    def release_next(self) -> None:
+    def delete_preallocated_segment(self) -> None:
         """Delete the preallocated file of the next segment. This is safe during a concurrent
         write.
         """
         with self._taking_next:
             if self._next_ready:
-                self._files.unlink(self._directory / NEXT_NAME)
+                self._files.unlink(self._directory / PREALLOCATED_SEGMENT_FILE)
                 self._next_ready = False
 
-    def _reserve_next(self) -> bool:
+    def _allocate_next_segment(self) -> bool:
         """Allocate the file of the next segment; False when the file system is full."""
-        path = self._directory / NEXT_NAME
+        path = self._directory / PREALLOCATED_SEGMENT_FILE
         try:
             fd = self._files.open(path, create=True)
             try:
@@ -777,9 +797,9 @@ class Appender:
             finally:
                 self._files.close(fd)
         except OSError as error:
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 raise
-            if NEXT_NAME in self._files.names(self._directory):
+            if PREALLOCATED_SEGMENT_FILE in self._files.names(self._directory):
                 self._files.unlink(path)
             self.space_exhausted = True
             return False
@@ -788,7 +808,7 @@ class Appender:
         return True
 
 
-def pack_head(
+def encode_segment_head(
     header: SegmentHeader, log_start: LogStart, hard_state: HardState
 ) -> tuple[bytes, int]:
     """Encode the beginning of a new segment file: its header, the log's start, and Raft's term,
@@ -802,7 +822,7 @@ def pack_head(
     return head + start + state, crc
 
 
-def _too_large(index: int, length: int) -> StorageError:
+def _make_entry_too_large_error(index: int, length: int) -> StorageError:
     return StorageError(
         f"entry {index} has {length} bytes; a record holds at most {BODY_BYTES_MAX}"
     )

@@ -40,59 +40,59 @@ from kingbus.storage.errors import SealedLogError
 
 __all__ = [
     "COMPRESSED",
-    "FORMS",
-    "FORM_BYTES_MAX",
+    "ENCODING_OVERHEAD_BYTES_MAX",
+    "KNOWN_ENCODING_FLAGS",
     "LENGTH_BYTES",
-    "PLAIN_AT_REST",
-    "SAVED_PART_MIN",
+    "PLAIN_LOG_ENCODING",
+    "SAVING_DIVISOR_MIN",
     "SEALED",
-    "AtRest",
-    "AtRestStatus",
     "Bytes",
+    "CompressedEntryData",
+    "EntryEncoder",
     "Keyring",
-    "PackedData",
-    "Packer",
-    "RestKey",
-    "data_length",
+    "LogEncodingSettings",
+    "LogEncodingStatus",
+    "LogEncryptionKey",
     "decode_record_body",
-    "decompressed",
+    "decompress_zstd_frame",
+    "read_original_length",
 ]
 
 COMPRESSED: Final = 1
 SEALED: Final = 2
-FORMS: Final = COMPRESSED | SEALED
+KNOWN_ENCODING_FLAGS: Final = COMPRESSED | SEALED
 """All the record flags for compression and encryption that this version knows."""
 
 COMPRESS_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for
 which zstd saves only a few dozen bytes.
 """
-SAVED_PART_MIN: Final = 16
+SAVING_DIVISOR_MIN: Final = 16
 """Data is stored compressed only if that saves at least a sixteenth of its size. A smaller saving
 is not worth decompressing the data for each reader.
 """
-CIPHERS_MAX: Final = 64
+CACHED_CIPHERS_MAX: Final = 64
 """The maximum number of per-segment ciphers that are cached. Readers use fewer segments at a
 time.
 """
 
-FORM_BYTES_MAX: Final = 36
+ENCODING_OVERHEAD_BYTES_MAX: Final = 36
 """The maximum number of bytes that compression and encryption add to an entry's data: length,
 nonce, checksum and tag.
 """
 
-_LENGTH = struct.Struct("<I")
-_CRC = struct.Struct("<I")
-LENGTH_BYTES: Final = _LENGTH.size
+_LENGTH_STRUCT = struct.Struct("<I")
+_CRC_STRUCT = struct.Struct("<I")
+LENGTH_BYTES: Final = _LENGTH_STRUCT.size
 _TAG_BYTES = 16
 _ASSOCIATED_DATA = struct.Struct("<BBIQQ")
-_PURPOSE = b"kingbus log at rest"
+_KEY_DERIVATION_INFO = b"kingbus log at rest"
 
 Bytes = bytes | bytearray | memoryview
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RestKey:
+class LogEncryptionKey:
     """The key that encrypts the log, derived from the cluster key with the id `key_id`."""
 
     key_id: str
@@ -109,7 +109,7 @@ class RestKey:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AtRest:
+class LogEncodingSettings:
     """The compression and encryption settings for new entries, which by default are stored
     unchanged.
 
@@ -117,7 +117,7 @@ class AtRest:
     """
 
     level: int = 0
-    key: RestKey | None = None
+    key: LogEncryptionKey | None = None
 
     @property
     def transforms(self) -> bool:
@@ -130,12 +130,12 @@ class AtRest:
         return self.key.key_id if self.key is not None else ""
 
 
-PLAIN_AT_REST: Final = AtRest()
+PLAIN_LOG_ENCODING: Final = LogEncodingSettings()
 """The default settings, with which entries are neither compressed nor encrypted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AtRestStatus:
+class LogEncodingStatus:
     """A log's compression and encryption settings, with statistics since the process started.
 
     `data_bytes` is the size of the written entries before compression and encryption,
@@ -159,12 +159,12 @@ class Keyring:
     thread-safe.
     """
 
-    def __init__(self, keys: Iterable[RestKey] = ()) -> None:
+    def __init__(self, keys: Iterable[LogEncryptionKey] = ()) -> None:
         self._keys = {key.key_id: key for key in keys}
         self._lock = Lock()
         self._ciphers: OrderedDict[tuple[str, bytes], AESGCM] = OrderedDict()
 
-    def __iter__(self) -> Iterator[RestKey]:
+    def __iter__(self) -> Iterator[LogEncryptionKey]:
         return iter(self._keys.values())
 
     def __contains__(self, key_id: object) -> bool:
@@ -196,13 +196,15 @@ class Keyring:
         cipher = AESGCM(_derive_key(self._keys[key_id].key, segment_id))
         with self._lock:
             self._ciphers[name] = cipher
-            if len(self._ciphers) > CIPHERS_MAX:
+            if len(self._ciphers) > CACHED_CIPHERS_MAX:
                 self._ciphers.popitem(last=False)
         return cipher
 
 
 def _derive_key(key: bytes, salt: bytes) -> bytes:
-    return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=salt, info=_PURPOSE).derive(key)
+    return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=salt, info=_KEY_DERIVATION_INFO).derive(
+        key
+    )
 
 
 def _associated_data(flags: int, length: int, *, index: int, term: int, entry_type: int) -> bytes:
@@ -210,8 +212,8 @@ def _associated_data(flags: int, length: int, *, index: int, term: int, entry_ty
 
 
 @dataclass(frozen=True, slots=True)
-class PackedData:
-    """An entry's data after compression and before encryption, which `Packer.finish` adds if
+class CompressedEntryData:
+    """An entry's data after compression and before encryption, which `EntryEncoder.finish` adds if
     `flags` has SEALED.
 
     `length` and `crc` describe the original data. `body` is that data or its zstd frame.
@@ -225,18 +227,20 @@ class PackedData:
     @property
     def size(self) -> int:
         """The number of bytes that the record's body will take on disk."""
-        size = LENGTH_BYTES + _CRC.size + len(self.body)
+        size = LENGTH_BYTES + _CRC_STRUCT.size + len(self.body)
         return size + NONCE_BYTES + _TAG_BYTES if self.flags & SEALED else size
 
 
-class Packer:
+class EntryEncoder:
     """Compresses and encrypts entries for storage. Only one thread may use a packer at a time.
 
     There are two steps, `pack` and `finish`, because a record's size determines its segment, and
     the segment determines the key. `random` returns the given number of unpredictable bytes.
     """
 
-    def __init__(self, at_rest: AtRest, keys: Keyring, random: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, at_rest: LogEncodingSettings, keys: Keyring, random: Callable[[int], bytes]
+    ) -> None:
         self._level = at_rest.level
         self._key_id = at_rest.key_id
         self._keys = keys
@@ -245,7 +249,7 @@ class Packer:
         self.stored_bytes = 0
         self.seconds = 0.0
 
-    def pack(self, data: Bytes, checksum: int | None) -> PackedData | None:
+    def pack(self, data: Bytes, checksum: int | None) -> CompressedEntryData | None:
         """Compress an entry's data if that is worthwhile, and choose the flags of its record.
 
         Returns None if the data is to be stored unchanged. `checksum` is the data's CRC32, if
@@ -256,28 +260,36 @@ class Packer:
         body, flags = data, 0
         if self._level and length >= COMPRESS_BYTES_MIN:
             frame = zstd.compress(data, self._level)
-            if len(frame) <= length - length // SAVED_PART_MIN:
+            if len(frame) <= length - length // SAVING_DIVISOR_MIN:
                 body, flags = frame, COMPRESSED
         if self._key_id:
             flags |= SEALED
         self.data_bytes += length
         packed = None
         if flags:
-            packed = PackedData(flags, length, crc32(data) if checksum is None else checksum, body)
+            packed = CompressedEntryData(
+                flags, length, crc32(data) if checksum is None else checksum, body
+            )
         self.stored_bytes += packed.size if packed is not None else length
         self.seconds += time.thread_time() - began
         return packed
 
     def finish(
-        self, packed: PackedData, segment_id: bytes, *, index: int, term: int, entry_type: int
+        self,
+        packed: CompressedEntryData,
+        segment_id: bytes,
+        *,
+        index: int,
+        term: int,
+        entry_type: int,
     ) -> tuple[bytes, int]:
         """Encrypt the result of `pack` if required, and return the bytes to store with their
         CRC32.
         """
         began = time.thread_time()
         flags, length = packed.flags, packed.length
-        head = _LENGTH.pack(length)
-        rest = b"".join((_CRC.pack(packed.crc), packed.body))
+        head = _LENGTH_STRUCT.pack(length)
+        rest = b"".join((_CRC_STRUCT.pack(packed.crc), packed.body))
         if flags & SEALED:
             nonce = self._random(NONCE_BYTES)
             bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
@@ -289,14 +301,14 @@ class Packer:
         return stored, checksum
 
 
-def data_length(stored: Bytes) -> int:
+def read_original_length(stored: Bytes) -> int:
     """Return an entry's original length from the first LENGTH_BYTES of its stored body.
 
     Raises ValueError if the body is too short.
     """
     if len(stored) < LENGTH_BYTES:
         raise ValueError("too short for its format")
-    return int(_LENGTH.unpack_from(stored)[0])
+    return int(_LENGTH_STRUCT.unpack_from(stored)[0])
 
 
 def decode_record_body(
@@ -313,8 +325,8 @@ def decode_record_body(
     `cipher` is the segment's cipher, which is required if `flags` has SEALED. Raises ValueError
     with the reason if the body is not what was written.
     """
-    length = data_length(stored)
-    if flags & ~FORMS:
+    length = read_original_length(stored)
+    if flags & ~KNOWN_ENCODING_FLAGS:
         raise ValueError(f"its format is unknown to this version ({flags:#x})")
     rest = memoryview(stored)[LENGTH_BYTES:]
     if flags & SEALED:
@@ -324,16 +336,16 @@ def decode_record_body(
             rest = memoryview(cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], bound))
         except (InvalidTag, ValueError):
             raise ValueError("it cannot be decrypted: it was modified or moved") from None
-    if len(rest) < _CRC.size:
+    if len(rest) < _CRC_STRUCT.size:
         raise ValueError("too short for its format")
-    crc, body = int(_CRC.unpack_from(rest)[0]), rest[_CRC.size :]
-    data = decompressed(body, length) if flags & COMPRESSED else bytes(body)
+    crc, body = int(_CRC_STRUCT.unpack_from(rest)[0]), rest[_CRC_STRUCT.size :]
+    data = decompress_zstd_frame(body, length) if flags & COMPRESSED else bytes(body)
     if len(data) != length or crc32(data) != crc:
         raise ValueError("the checksum of the decoded data is wrong")
     return data, crc
 
 
-def decompressed(frame: memoryview, length: int) -> bytes:
+def decompress_zstd_frame(frame: memoryview, length: int) -> bytes:
     """Decompress a zstd frame that must contain exactly `length` bytes, or raise ValueError.
 
     The frame's declared size is checked first, so that a damaged frame cannot cause a huge

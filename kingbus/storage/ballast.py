@@ -9,16 +9,16 @@ disk.
 from pathlib import Path
 
 from kingbus.storage.errors import StorageError
-from kingbus.storage.files import FileSystem, LocalFileSystem, is_no_room
+from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space
 
 __all__ = ["Ballast", "ballast_bytes"]
 
-BYTES_MAX = 64 << 20
+BALLAST_BYTES_MAX = 64 << 20
 """The ballast's maximum size. It equals eight RocksDB write buffers, the most that the database
 holds in memory and merges at a time.
 """
-BYTES_MIN = 8 << 20
-SEGMENT_PART = 4
+BALLAST_BYTES_MIN = 8 << 20
+SEGMENT_TO_BALLAST_RATIO = 4
 
 
 def ballast_bytes(segment_bytes: int) -> int:
@@ -27,7 +27,7 @@ def ballast_bytes(segment_bytes: int) -> int:
 
     The size is a fixed fraction of a Raft log segment's size, within a minimum and a maximum.
     """
-    return min(BYTES_MAX, max(BYTES_MIN, segment_bytes // SEGMENT_PART))
+    return min(BALLAST_BYTES_MAX, max(BALLAST_BYTES_MIN, segment_bytes // SEGMENT_TO_BALLAST_RATIO))
 
 
 class Ballast:
@@ -64,7 +64,7 @@ class Ballast:
             finally:
                 files.close(fd)
         except OSError as error:
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 raise StorageError(f"cannot use {self._path}: {error}") from error
             self.release()
             return False

@@ -29,32 +29,39 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from kingbus.raft.types import Entry, EntryType
 from kingbus.security.secrets import NONCE_BYTES
-from kingbus.storage.at_rest import COMPRESSED, FORMS, SAVED_PART_MIN, SEALED, Bytes, decompressed
+from kingbus.storage.at_rest import (
+    COMPRESSED,
+    KNOWN_ENCODING_FLAGS,
+    SAVING_DIVISOR_MIN,
+    SEALED,
+    Bytes,
+    decompress_zstd_frame,
+)
 from kingbus.storage.record import BODY_BYTES_MAX
-from kingbus.storage.tails import Numbers, joined
+from kingbus.storage.tails import Int64Array, joined
 
 __all__ = [
     "Block",
     "BlockRange",
-    "HeadBytes",
-    "count_of",
-    "open_block",
+    "HeadLengthFunction",
+    "decode_block",
     "pack_block",
+    "read_block_entry_count",
     "tails_offset",
 ]
 
-HeadBytes = Callable[[bytes], int]
+HeadLengthFunction = Callable[[bytes], int]
 """A function that takes a normal entry's data and returns the length of its head, the leading part
 that a block stores apart from the rest (the tail).
 """
 
-HEADS_LEVEL: Final = 1
+HEADS_ZSTD_LEVEL: Final = 1
 
-_COUNT = struct.Struct("<I")
-_SIZES = struct.Struct("<III")
+_ENTRY_COUNT_STRUCT = struct.Struct("<I")
+_PART_SIZES_STRUCT = struct.Struct("<III")
 _ASSOCIATED_DATA = struct.Struct("<5sBBIQQ")
-_LENGTH: Final = np.dtype("<u4")
-FIXED_BYTES: Final = _COUNT.size + _SIZES.size
+_LENGTH_DTYPE: Final = np.dtype("<u4")
+BLOCK_PREFIX_BYTES: Final = _ENTRY_COUNT_STRUCT.size + _PART_SIZES_STRUCT.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +86,7 @@ class BlockRange:
 
 def pack_block(
     entries: Sequence[Entry],
-    head_bytes: HeadBytes,
+    head_bytes: HeadLengthFunction,
     *,
     level: int,
     cipher: AESGCM | None,
@@ -97,23 +104,25 @@ def pack_block(
     if one.type is EntryType.NORMAL:
         cuts = np.minimum(np.fromiter(map(head_bytes, data), np.int64, len(data)), whole)
     pairs = list(zip(data, cuts.tolist(), strict=True))
-    compress = zstandard.ZstdCompressor(level=HEADS_LEVEL).compress
-    lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH).tobytes())
+    compress = zstandard.ZstdCompressor(level=HEADS_ZSTD_LEVEL).compress
+    lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH_DTYPE).tobytes())
     heads, width = _compress_heads([each[:cut] for each, cut in pairs], cuts, compress)
     tails, flags = b"".join([each[cut:] for each, cut in pairs]), 0
     if level:
         frame = zstandard.ZstdCompressor(level=level).compress(tails)
-        if len(frame) <= len(tails) - len(tails) // SAVED_PART_MIN:
+        if len(frame) <= len(tails) - len(tails) // SAVING_DIVISOR_MIN:
             tails, flags = frame, COMPRESSED
-    rest = b"".join((_SIZES.pack(len(lengths), len(heads), width), lengths, heads, tails))
+    rest = b"".join(
+        (_PART_SIZES_STRUCT.pack(len(lengths), len(heads), width), lengths, heads, tails)
+    )
     if cipher is not None:
         flags |= SEALED
         rest = nonce + cipher.encrypt(nonce, rest, place.bound(flags))
-    return place, _COUNT.pack(place.count) + rest, flags
+    return place, _ENTRY_COUNT_STRUCT.pack(place.count) + rest, flags
 
 
 def _compress_heads(
-    heads: Sequence[bytes], lengths: Numbers, compress: Callable[[bytes], bytes]
+    heads: Sequence[bytes], lengths: Int64Array, compress: Callable[[bytes], bytes]
 ) -> tuple[bytes, int]:
     """Compress the entries' heads both concatenated and column by column, and keep the smaller
     result.
@@ -128,7 +137,7 @@ def _compress_heads(
     return (columns, width) if len(columns) < len(frame) else (frame, 0)
 
 
-def _heads_fit_table(width: int, lengths: Numbers) -> bool:
+def _heads_fit_table(width: int, lengths: Int64Array) -> bool:
     """Return whether the entries' leading parts (heads) can be stored as rows of a table that is
     `width` bytes wide.
 
@@ -137,13 +146,13 @@ def _heads_fit_table(width: int, lengths: Numbers) -> bool:
     return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
 
 
-def count_of(body: Bytes) -> int:
+def read_block_entry_count(body: Bytes) -> int:
     """Return the number of entries in a block's body, which can be read without a key.
 
     Raises ValueError if the number is zero or impossibly large.
     """
-    count = int.from_bytes(body[: _COUNT.size], "little")
-    if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH.itemsize):
+    count = int.from_bytes(body[: _ENTRY_COUNT_STRUCT.size], "little")
+    if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH_DTYPE.itemsize):
         raise ValueError(f"it cannot have {count} entries")
     return count
 
@@ -152,39 +161,41 @@ def tails_offset(body: Bytes) -> int:
     """Return the offset at which the entries' payloads (tails) begin in an unencrypted block of
     Raft log entries.
 
-    `body` needs to hold only the first `FIXED_BYTES` of the block.
+    `body` needs to hold only the first `BLOCK_PREFIX_BYTES` of the block.
     """
-    of_lengths, of_heads, _ = _SIZES.unpack_from(body, _COUNT.size)
-    return int(FIXED_BYTES + of_lengths + of_heads)
+    of_lengths, of_heads, _ = _PART_SIZES_STRUCT.unpack_from(body, _ENTRY_COUNT_STRUCT.size)
+    return int(BLOCK_PREFIX_BYTES + of_lengths + of_heads)
 
 
-def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRange) -> "Block":
+def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRange) -> "Block":
     """Decrypt and parse a block's body, whose checksum the caller has verified.
 
     Raises ValueError with the reason if the body is not a valid block.
     """
-    if flags & ~FORMS or bool(flags & SEALED) != (cipher is not None):
+    if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & SEALED) != (cipher is not None):
         raise ValueError(f"the block's format differs from its segment's ({flags:#x})")
-    rest = memoryview(body)[_COUNT.size :]
+    rest = memoryview(body)[_ENTRY_COUNT_STRUCT.size :]
     if cipher is not None:
         nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
         try:
             rest = memoryview(cipher.decrypt(nonce, sealed, place.bound(flags)))
         except (InvalidTag, ValueError):
             raise ValueError("it cannot be decrypted: it was modified or moved") from None
-    if len(rest) < _SIZES.size:
+    if len(rest) < _PART_SIZES_STRUCT.size:
         raise ValueError("too short for its format")
-    of_lengths, of_heads, width = _SIZES.unpack_from(rest)
-    heads_at = _SIZES.size + of_lengths
-    table = decompressed(rest[_SIZES.size : heads_at], 2 * place.count * _LENGTH.itemsize)
-    lengths = np.frombuffer(table, _LENGTH).astype(np.int64).reshape(2, place.count)
+    of_lengths, of_heads, width = _PART_SIZES_STRUCT.unpack_from(rest)
+    heads_at = _PART_SIZES_STRUCT.size + of_lengths
+    table = decompress_zstd_frame(
+        rest[_PART_SIZES_STRUCT.size : heads_at], 2 * place.count * _LENGTH_DTYPE.itemsize
+    )
+    lengths = np.frombuffer(table, _LENGTH_DTYPE).astype(np.int64).reshape(2, place.count)
     if lengths.sum() > BODY_BYTES_MAX:
         raise ValueError("its entries are too long")
     if width and not _heads_fit_table(width, lengths[0]):
         raise ValueError(f"its table of entry heads cannot be {width} bytes wide")
     tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
     if flags & COMPRESSED:
-        tails = memoryview(decompressed(tails, tail_bytes))
+        tails = memoryview(decompress_zstd_frame(tails, tail_bytes))
     if len(tails) != tail_bytes:
         raise ValueError("its data has another length than recorded")
     return Block(place, lengths, rest[heads_at : heads_at + of_heads], width, tails)
@@ -194,7 +205,12 @@ class Block:
     """A decrypted and parsed block of consecutive entries. This class is thread-safe."""
 
     def __init__(
-        self, place: BlockRange, lengths: Numbers, heads: memoryview, width: int, tails: memoryview
+        self,
+        place: BlockRange,
+        lengths: Int64Array,
+        heads: memoryview,
+        width: int,
+        tails: memoryview,
     ) -> None:
         self.place = place
         self.data_bytes = int(lengths.sum())
@@ -205,14 +221,16 @@ class Block:
         self._tail_ends = self._tail_lengths.cumsum()
 
     @cached_property
-    def _heads(self) -> tuple[bytes, Numbers]:
+    def _heads(self) -> tuple[bytes, Int64Array]:
         """The decompressed leading parts (heads) of all Raft log entries in the block, and the
         offset at which each head begins.
         """
         lengths, width, count = self._head_lengths, self._width, self.place.count
         if not width:
-            return decompressed(self._frame, int(lengths.sum())), lengths.cumsum() - lengths
-        columns = np.frombuffer(decompressed(self._frame, width * count), np.uint8)
+            return decompress_zstd_frame(
+                self._frame, int(lengths.sum())
+            ), lengths.cumsum() - lengths
+        columns = np.frombuffer(decompress_zstd_frame(self._frame, width * count), np.uint8)
         starts = np.empty(count, np.int64)
         starts[lengths.argsort(kind="stable")] = np.arange(count) * width
         return columns.reshape(width, count).T.tobytes(), starts
@@ -232,7 +250,7 @@ class Block:
             )
         )
 
-    def tails(self, indexes: Numbers, lengths: Numbers) -> Bytes | None:
+    def tails(self, indexes: Int64Array, lengths: Int64Array) -> Bytes | None:
         """Return the last `lengths` bytes of each entry in `indexes`, concatenated.
 
         Returns None if an entry's tail is shorter than the requested length.

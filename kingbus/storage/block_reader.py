@@ -11,30 +11,37 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import FIXED_BYTES, Block, BlockRange, count_of, open_block, tails_offset
+from kingbus.storage.block import (
+    BLOCK_PREFIX_BYTES,
+    Block,
+    BlockRange,
+    decode_block,
+    read_block_entry_count,
+    tails_offset,
+)
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
     CRC_BYTES,
     ENTRY_TYPES,
-    HEADER,
     HEADER_BYTES,
+    RECORD_HEADER_STRUCT,
     RecordKind,
 )
-from kingbus.storage.segment import Location, SegmentHeader
+from kingbus.storage.segment import EntryRunLocation, SegmentHeader
 
 __all__ = ["BlockReader", "read_block", "read_plain_tails"]
 
-BLOCKS_MAX: Final = 8
-KEPT_BYTES_MAX: Final = 512 << 10
+CACHED_BLOCKS_MAX: Final = 8
+CACHED_BLOCK_BYTES_MAX: Final = 512 << 10
 """A decoded block of Raft log entries is cached only up to this size. A larger block holds one
 large entry, which no reader asks for twice.
 """
 
 
 def read_block(
-    files: FileSystem, fd: int, path: Path, run: Location
+    files: FileSystem, fd: int, path: Path, run: EntryRunLocation
 ) -> tuple[BlockRange, bytes, int, int]:
     """Read and verify the BLOCK record at `run`, and return its `BlockRange`, body, flags and
     checksum.
@@ -44,7 +51,9 @@ def read_block(
     head = files.pread(fd, HEADER_BYTES, run.offset)
     if len(head) < HEADER_BYTES:
         raise CorruptRecordError(path, run.offset, f"the file ends before entry {run.first}")
-    crc, _, body_crc, length, kind, entry_type, flags, first, term = HEADER.unpack(head)
+    crc, _, body_crc, length, kind, entry_type, flags, first, term = RECORD_HEADER_STRUCT.unpack(
+        head
+    )
     if crc32(head[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
         raise CorruptRecordError(path, run.offset, "the record's header does not verify")
     body = files.pread(fd, length, run.offset + HEADER_BYTES)
@@ -54,7 +63,7 @@ def read_block(
     if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES) or first != run.first:
         raise CorruptRecordError(path, run.offset, f"another record where {what} should be")
     try:
-        count = count_of(body)
+        count = read_block_entry_count(body)
     except ValueError as error:
         raise CorruptRecordError(path, run.offset, f"{what}: {error}") from None
     if first + count != run.stop:
@@ -63,18 +72,22 @@ def read_block(
     return place, body, flags, crc
 
 
-def read_plain_tails(files: FileSystem, fd: int, run: Location, size: int, *, last: bool) -> bytes:
+def read_plain_tails(
+    files: FileSystem, fd: int, run: EntryRunLocation, size: int, *, last: bool
+) -> bytes:
     """Read the first `size` bytes of a block's entry tails, or the last `size` bytes if `last` is
     set.
 
     The block must be neither encrypted nor compressed. Nothing is verified, so the result may be
     wrong or too short.
     """
-    head = files.pread(fd, HEADER_BYTES + FIXED_BYTES, run.offset)
-    if len(head) < HEADER_BYTES + FIXED_BYTES:
+    head = files.pread(fd, HEADER_BYTES + BLOCK_PREFIX_BYTES, run.offset)
+    if len(head) < HEADER_BYTES + BLOCK_PREFIX_BYTES:
         return b""
     start = (
-        max(HEADER.unpack_from(head)[3] - size, 0) if last else tails_offset(head[HEADER_BYTES:])
+        max(RECORD_HEADER_STRUCT.unpack_from(head)[3] - size, 0)
+        if last
+        else tails_offset(head[HEADER_BYTES:])
     )
     return files.pread(fd, size, run.offset + HEADER_BYTES + start)
 
@@ -90,7 +103,7 @@ class BlockReader:
         self._opened: OrderedDict[tuple[bytes, int, int], Block] = OrderedDict()
 
     def read(
-        self, fd: int, path: Path, header: SegmentHeader, run: Location, keys: Keyring
+        self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, keys: Keyring
     ) -> Block:
         """Read, verify and decode the block at `run`.
 
@@ -108,13 +121,13 @@ class BlockReader:
             keys.require(header.key_id, path)
             cipher = keys.cipher(header.key_id, header.segment_id)
         try:
-            block = open_block(body, flags, cipher, place)
+            block = decode_block(body, flags, cipher, place)
         except ValueError as error:
             what = f"the block of entry {run.first}: {error}"
             raise CorruptRecordError(path, run.offset, what) from None
-        if block.data_bytes <= KEPT_BYTES_MAX:
+        if block.data_bytes <= CACHED_BLOCK_BYTES_MAX:
             with self._lock:
                 self._opened[name] = block
-                if len(self._opened) > BLOCKS_MAX:
+                if len(self._opened) > CACHED_BLOCKS_MAX:
                     self._opened.popitem(last=False)
         return block

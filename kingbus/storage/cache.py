@@ -6,15 +6,15 @@ from kingbus.raft.types import Entry, entry_size
 
 __all__ = ["EntryCache"]
 
-ENTRY_BYTES = 300
+CACHED_ENTRY_OVERHEAD_BYTES = 300
 """The memory that a cached entry takes besides its data: the object, its numbers and a dictionary
 slot.
 """
-ENTRIES_MAX = 8192
+CACHED_ENTRIES_MAX = 8192
 """The maximum number of cached entries. The garbage collector visits each entry, which takes 2 ms
 for this many, and would take 35 ms for 64 MiB of small entries.
 """
-APPLIED_BYTES_MAX = 36 << 20
+CACHED_APPLIED_BYTES_MAX = 36 << 20
 """The cache keeps at most this many bytes of applied entries, a little more than a follower may lag
 behind while it counts as caught up.
 """
@@ -40,17 +40,19 @@ class EntryCache:
         for entry in entries:
             index = entry.index
             if held and index != self._last + 1:
-                self._forget_from(index)
+                self._evict_from_index(index)
             if not held:
                 self._first = index
             held[index] = entry
             self._last = index
-            self.bytes += len(entry.data) + ENTRY_BYTES
-        while held and (self.bytes > self._bytes_max or self._last - self._first >= ENTRIES_MAX):
-            self._forget(self._first)
+            self.bytes += len(entry.data) + CACHED_ENTRY_OVERHEAD_BYTES
+        while held and (
+            self.bytes > self._bytes_max or self._last - self._first >= CACHED_ENTRIES_MAX
+        ):
+            self._evict_entry(self._first)
             self._first += 1
 
-    def add_steady(self, entry: Entry) -> None:
+    def add_next_entry(self, entry: Entry) -> None:
         """Add the entry that directly follows the log's last entry. This is the fast path of
         `add`.
         """
@@ -59,26 +61,28 @@ class EntryCache:
             self._first = index
         held[index] = entry
         self._last = index
-        self.bytes += len(entry.data) + ENTRY_BYTES
-        while held and (self.bytes > self._bytes_max or self._last - self._first >= ENTRIES_MAX):
-            self.bytes -= len(held[self._first].data) + ENTRY_BYTES
+        self.bytes += len(entry.data) + CACHED_ENTRY_OVERHEAD_BYTES
+        while held and (
+            self.bytes > self._bytes_max or self._last - self._first >= CACHED_ENTRIES_MAX
+        ):
+            self.bytes -= len(held[self._first].data) + CACHED_ENTRY_OVERHEAD_BYTES
             del held[self._first]
             self._first += 1
 
     def trim(self, applied: int) -> None:
         """Evict the oldest Raft log entries that are already applied, until at most
-        `APPLIED_BYTES_MAX` of them remain.
+        `CACHED_APPLIED_BYTES_MAX` of them remain.
 
         The cache needs its full size only while commits lag behind.
         """
-        excess, held = self.bytes - APPLIED_BYTES_MAX, self._entries
+        excess, held = self.bytes - CACHED_APPLIED_BYTES_MAX, self._entries
         index = self._last
         while excess > 0 and index > applied:
-            excess -= len(held[index].data) + ENTRY_BYTES
+            excess -= len(held[index].data) + CACHED_ENTRY_OVERHEAD_BYTES
             index -= 1
         while excess > 0:
-            excess -= len(held[self._first].data) + ENTRY_BYTES
-            self._forget(self._first)
+            excess -= len(held[self._first].data) + CACHED_ENTRY_OVERHEAD_BYTES
+            self._evict_entry(self._first)
             self._first += 1
 
     def get(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
@@ -102,14 +106,14 @@ class EntryCache:
         self._entries.clear()
         self.bytes = 0
 
-    def _forget_from(self, index: int) -> None:
+    def _evict_from_index(self, index: int) -> None:
         assert index <= self._last, (index, self._last)
         if index <= self._first:
             self.clear()
             return
         while self._last >= index:
-            self._forget(self._last)
+            self._evict_entry(self._last)
             self._last -= 1
 
-    def _forget(self, index: int) -> None:
-        self.bytes -= len(self._entries.pop(index).data) + ENTRY_BYTES
+    def _evict_entry(self, index: int) -> None:
+        self.bytes -= len(self._entries.pop(index).data) + CACHED_ENTRY_OVERHEAD_BYTES

@@ -8,20 +8,20 @@ files: callers report which entries they wrote, verified or dropped. It is not t
 from bisect import bisect_left, bisect_right
 from typing import Final
 
-__all__ = ["CheckedEntries"]
+__all__ = ["VerifiedEntryRanges"]
 
-RANGES_MAX: Final = 1024
+VERIFIED_RANGES_MAX: Final = 1024
 """The maximum number of index ranges. Each reader moves forward and extends one range. The entries
 of an evicted range are simply verified again.
 """
 
 
-class CheckedEntries:
+class VerifiedEntryRanges:
     """The indexes of verified entries, as ranges. The shortest range is evicted if there are too
     many.
     """
 
-    def __init__(self, ranges_max: int = RANGES_MAX) -> None:
+    def __init__(self, ranges_max: int = VERIFIED_RANGES_MAX) -> None:
         self._ranges_max = ranges_max
         self._firsts: list[int] = []
         self._stops: list[int] = []

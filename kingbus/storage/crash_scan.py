@@ -13,21 +13,21 @@ from pathlib import Path
 from kingbus.storage.errors import CorruptRecordError, WrongIdentityError
 from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
 from kingbus.storage.record import SyncedMark
-from kingbus.storage.replay import SCAN_BYTES, Replay, examine_tail, read_idle_mark
-from kingbus.storage.segment import SYNCED_NAME, Segment, read_header, sequence_of
+from kingbus.storage.replay import SCAN_READ_BYTES, SegmentScanner, examine_tail, read_idle_mark
+from kingbus.storage.segment import SYNC_MARK_FILE, Segment, parse_segment_sequence, read_header
 
 __all__ = [
     "FoundLog",
     "TornTail",
-    "check_ids",
+    "check_segment_owner",
     "check_tail",
     "discard_torn",
-    "find_last",
     "find_log",
-    "log_holds_anything",
-    "log_is_torn",
+    "get_idle_synced_offset",
+    "has_incomplete_first_write",
+    "log_has_raft_state",
     "rewrite_unsynced_tail",
-    "synced_when_idle",
+    "scan_last_segment",
 ]
 
 
@@ -48,20 +48,20 @@ class FoundLog:
     """The segments in order, the scan of the last one, and files that are not part of the log."""
 
     segments: list[Segment]
-    replay: Replay
+    replay: SegmentScanner
     replaced: list[Path]
 
 
-def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | None:
+def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, SegmentScanner] | None:
     """Return the newest segment and the scan of its records, or None if there is no segment.
 
     No file is changed.
     """
-    names = {sequence_of(name) or 0: name for name in files.names(directory)}
+    names = {parse_segment_sequence(name) or 0: name for name in files.names(directory)}
     newest = max(names, default=0)
     if not newest:
         return None
-    segment = _segment(files, directory / names[newest])
+    segment = _load_segment(files, directory / names[newest])
     if segment.header.packed:
         raise CorruptRecordError(
             segment.path,
@@ -78,7 +78,7 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
         )
     fd = files.open(segment.path)
     try:
-        return segment, Replay(files, fd, segment.path, segment.header).run()
+        return segment, SegmentScanner(files, fd, segment.path, segment.header).run()
     finally:
         files.close(fd)
 
@@ -89,14 +89,14 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
     No file is changed. Raises CorruptRecordError if a segment is missing or its header is damaged,
     and NewerFormatError. Use `check_tail` to check that the last segment ends correctly.
     """
-    last = find_last(files, directory)
+    last = scan_last_segment(files, directory)
     if last is None:
         return None
     segment, replay = last
     paths = {
         sequence: directory / name
         for name in files.names(directory)
-        if (sequence := sequence_of(name)) is not None and sequence != segment.sequence
+        if (sequence := parse_segment_sequence(name)) is not None and sequence != segment.sequence
     }
     segments = [segment]
     first_needed = replay.log_start.index + 1
@@ -105,7 +105,7 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
         if sequence not in paths:
             # Check the last segment for damage first. The missing segment may have been purged, and
             # damage could hide the record of that purge.
-            _check_last(files, *last)
+            _check_last_segment_tail(files, *last)
             if replay.fault:
                 raise CorruptRecordError(
                     last[0].path,
@@ -116,12 +116,12 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
             raise CorruptRecordError(
                 segment.path, 0, f"the segment before it, number {sequence}, is missing"
             )
-        segment = _segment(files, paths.pop(sequence))
+        segment = _load_segment(files, paths.pop(sequence))
         segments.append(segment)
     return FoundLog(segments=segments[::-1], replay=replay, replaced=list(paths.values()))
 
 
-def _check_last(files: FileSystem, segment: Segment, replay: Replay) -> None:
+def _check_last_segment_tail(files: FileSystem, segment: Segment, replay: SegmentScanner) -> None:
     fd = files.open(segment.path)
     try:
         check_tail(files, fd, segment, replay)
@@ -129,7 +129,7 @@ def _check_last(files: FileSystem, segment: Segment, replay: Replay) -> None:
         files.close(fd)
 
 
-def _segment(files: FileSystem, path: Path) -> Segment:
+def _load_segment(files: FileSystem, path: Path) -> Segment:
     fd = files.open(path)
     try:
         header = read_header(files, fd, path)
@@ -138,7 +138,9 @@ def _segment(files: FileSystem, path: Path) -> Segment:
         files.close(fd)
 
 
-def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> TornTail | None:
+def check_tail(
+    files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
+) -> TornTail | None:
     """Examine the bytes after the last valid record of the last segment, or return None if there
     are none.
 
@@ -148,8 +150,8 @@ def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> 
     # A segment that ends with a footer has no torn tail: the next segment was about to begin.
     tail = examine_tail(files, fd, segment.header, replay.end)
     reason = replay.fault or "zeros where a record should be"
-    idle = read_idle_mark(files, segment.path.parent / SYNCED_NAME)
-    synced = max(tail.synced, synced_when_idle(segment, idle))
+    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    synced = max(tail.synced, get_idle_synced_offset(segment, idle))
     if idle is not None and idle.position > segment.sequence:
         raise CorruptRecordError(
             segment.path, replay.end, f"the segment after it, number {idle.position}, is missing"
@@ -173,7 +175,7 @@ def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> 
     return TornTail(path=segment.path, offset=replay.end, cut_bytes=tail.bytes, reason=reason)
 
 
-def synced_when_idle(segment: Segment, idle: SyncedMark | None) -> int:
+def get_idle_synced_offset(segment: Segment, idle: SyncedMark | None) -> int:
     """Return the offset up to which `segment` was known to be durable when the Raft log was last
     idle.
 
@@ -185,7 +187,9 @@ def synced_when_idle(segment: Segment, idle: SyncedMark | None) -> int:
     return idle.synced
 
 
-def rewrite_unsynced_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> None:
+def rewrite_unsynced_tail(
+    files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
+) -> None:
     """Rewrite the part of the last segment that may exist only in the page cache.
 
     This call blocks, and the caller must sync afterwards. Linux reports a failed sync once and then
@@ -194,14 +198,14 @@ def rewrite_unsynced_tail(files: FileSystem, fd: int, segment: Segment, replay: 
     before each write records that offset, and after a clean shutdown the separate mark file covers
     everything. The bytes stay the same, so a crash during the rewrite does no harm.
     """
-    idle = read_idle_mark(files, segment.path.parent / SYNCED_NAME)
-    synced = max(replay.synced, replay.head_end, synced_when_idle(segment, idle))
-    for at in range(synced, replay.end, SCAN_BYTES):
-        data = files.pread(fd, min(SCAN_BYTES, replay.end - at), at)
+    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    synced = max(replay.synced, replay.head_end, get_idle_synced_offset(segment, idle))
+    for at in range(synced, replay.end, SCAN_READ_BYTES):
+        data = files.pread(fd, min(SCAN_READ_BYTES, replay.end - at), at)
         write_all(files, fd, [data], at)
 
 
-def check_ids(
+def check_segment_owner(
     segment: Segment, *, cluster_id: int, member_id: int, former_ids: Collection[int] = ()
 ) -> None:
     """Raise WrongIdentityError if a segment belongs to another cluster or member.
@@ -219,7 +223,7 @@ def check_ids(
             raise WrongIdentityError(f"{segment.path} belongs to {what} {found:x}, not {mine:x}")
 
 
-def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool:
+def log_has_raft_state(directory: Path, files: FileSystem | None = None) -> bool:
     """Return whether a member was ever started here, that is, whether the log has a hard state or
     snapshot.
 
@@ -234,7 +238,7 @@ def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool
     return bool(found.log_start.index or not found.hard_state.is_empty)
 
 
-def log_is_torn(directory: Path, files: FileSystem | None = None) -> bool:
+def has_incomplete_first_write(directory: Path, files: FileSystem | None = None) -> bool:
     """Return whether the log holds only entries of a first write that was never completed."""
     found = _scan_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
@@ -248,16 +252,16 @@ def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
     Returns whether there were such entries. This call blocks.
     """
     files = files or LocalFileSystem()
-    if not log_is_torn(directory, files):
+    if not has_incomplete_first_write(directory, files):
         return False
     for name in files.names(directory):
-        if sequence_of(name) is not None:
+        if parse_segment_sequence(name) is not None:
             files.unlink(directory / name)
     files.sync_directory(directory)
     return True
 
 
-def _scan_single_segment(directory: Path, files: FileSystem) -> Replay | bool | None:
+def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner | bool | None:
     """Scan the log if it has exactly one segment. Return True for several segments, and None for
     none.
     """
@@ -265,16 +269,16 @@ def _scan_single_segment(directory: Path, files: FileSystem) -> Replay | bool | 
         names = files.names(directory)
     except FileNotFoundError:
         return None
-    if sum(sequence_of(name) is not None for name in names) > 1:
+    if sum(parse_segment_sequence(name) is not None for name in names) > 1:
         return True
     found = find_log(files, directory)
     if found is None:
-        idle = read_idle_mark(files, directory / SYNCED_NAME)
+        idle = read_idle_mark(files, directory / SYNC_MARK_FILE)
         if idle is not None:
             gone = f"it names segment number {idle.position}, which is missing"
-            raise CorruptRecordError(directory / SYNCED_NAME, 0, gone)
+            raise CorruptRecordError(directory / SYNC_MARK_FILE, 0, gone)
         return None
     if found.replay.hard_state.is_empty:
         # Check whether the hard state was never written or was lost to damage.
-        _check_last(files, found.segments[-1], found.replay)
+        _check_last_segment_tail(files, found.segments[-1], found.replay)
     return found.replay

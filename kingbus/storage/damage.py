@@ -11,9 +11,9 @@ from typing import Final
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.segment import Segment
 
-REPAIR_SECONDS: Final = 60.0
+REPAIR_WAIT_SECONDS: Final = 60.0
 """A reader that hits a damaged Raft log segment waits this long for the first repair attempt."""
-MOVE_SECONDS: Final = 10.0
+FAILED_REPAIR_WAIT_SECONDS: Final = 10.0
 """How long a reader of a damaged segment waits once a repair has failed. Replicas that follow the
 cluster move to another node within this time.
 """
@@ -31,7 +31,7 @@ class Damage:
     """The reason why the last attempt to repair this segment file failed, or an empty string."""
 
 
-class Damages:
+class DamagedSegmentTracker:
     """Keeps one `Damage` for each damaged segment among `segments`. This class is thread-safe."""
 
     def __init__(self, segments: Callable[[], Sequence[Segment]]) -> None:
@@ -54,7 +54,9 @@ class Damages:
         if error is not None:
             damage.text = str(error)
             if wake is not None:
-                error.wait_seconds = MOVE_SECONDS if damage.obstacle else REPAIR_SECONDS
+                error.wait_seconds = (
+                    FAILED_REPAIR_WAIT_SECONDS if damage.obstacle else REPAIR_WAIT_SECONDS
+                )
         if damage is new and wake is not None:
             wake()
 
@@ -64,11 +66,11 @@ class Damages:
         self.allow_reads()
 
     def allow_reads(self) -> None:
-        """Forget the failed reads, so that `failing_fast` lets them be tried again."""
+        """Forget the failed reads, so that `fail_fast_if_damaged` lets them be tried again."""
         self._failed_reads = {}
 
     @contextmanager
-    def failing_fast(self, read: int | Segment) -> Iterator[None]:
+    def fail_fast_if_damaged(self, read: int | Segment) -> Iterator[None]:
         """Run a costly read, or raise its earlier CorruptRecordError at once if no repair has
         happened since.
 

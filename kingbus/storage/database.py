@@ -36,11 +36,15 @@ from rocksdict import (
 from kingbus.durable_files import make_directory
 from kingbus.log import get_logger
 from kingbus.storage.ballast import Ballast
-from kingbus.storage.database_errors import is_disk_full_error, opening_failure, using_failure
+from kingbus.storage.database_errors import (
+    is_disk_full_error,
+    translate_open_error,
+    translate_operation_error,
+)
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
 from kingbus.storage.rocksdb_log import check_rocksdb_logs
 
-__all__ = ["DAMAGED_NAME", "Batch", "Database", "directory_bytes"]
+__all__ = ["DAMAGE_MARKER_FILE", "Batch", "Database", "directory_bytes"]
 
 _log = get_logger("storage")
 
@@ -54,7 +58,7 @@ BLOCK_CACHE_BYTES = 8 << 20
 WAL_BYTES_MAX = 32 << 20
 OPEN_FILES_MAX = 64
 INFO_LOG_BYTES = 1 << 20
-VERIFY_KEYS = 4096
+VERIFY_KEYS_PER_STEP = 4096
 """The number of keys that `verify` reads without releasing the interpreter lock, which takes about
 a millisecond.
 """
@@ -66,11 +70,11 @@ after this time.
 REOPEN_PAUSE_SECONDS = 0.1
 FLUSH_SECONDS_MAX = 2.0
 FLUSH_POLL_SECONDS = 0.005
-DAMAGED_NAME = "DAMAGED"
+DAMAGE_MARKER_FILE = "DAMAGED"
 """The name of the file in RocksDB's directory in which kingbus records the damage that it found."""
 
 
-def _options(disk_bytes: int | None) -> Options:
+def _build_rocksdb_options(disk_bytes: int | None) -> Options:
     buffer = WRITE_BUFFER_BYTES
     if disk_bytes is not None:
         buffer = max(min(buffer, disk_bytes // WRITE_BUFFER_DIVISOR), WRITE_BUFFER_BYTES_MIN)
@@ -173,7 +177,7 @@ class Database:
         except StorageError:
             raise
         except Exception as error:
-            raise self._marked(opening_failure(path, error)) from error
+            raise self._marked(translate_open_error(path, error)) from error
 
     def _open(self) -> Rdict:
         try:
@@ -190,7 +194,7 @@ class Database:
 
     def _open_at_all(self) -> Rdict:
         check_rocksdb_logs(self.path)
-        options = _options(self._disk_bytes)
+        options = _build_rocksdb_options(self._disk_bytes)
         if self.is_read_only:
             return Rdict(str(self.path), options, access_type=AccessType.read_only())
         return Rdict(str(self.path), options)
@@ -220,12 +224,12 @@ class Database:
             change()
         except Exception as error:
             if not is_disk_full_error(error) or self._ballast is None:
-                raise self._failure(operation, error) from error
+                raise self._translate_error(operation, error) from error
             _log.error("the disk is full: the reserved space was released for the database")
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
                 if self._closed:  # Another thread closed the database, so do not reopen it.
-                    raise self._failure(operation, error) from error
+                    raise self._translate_error(operation, error) from error
                 self._reopen_and_retry(self._ballast, operation, change)
 
     def _reopen_and_retry(
@@ -247,7 +251,7 @@ class Database:
                 if not is_disk_full_error(error) or time.monotonic() >= deadline:
                     self._lost = str(error) or repr(error)
             time.sleep(REOPEN_PAUSE_SECONDS)
-        raise self._failure(operation, StorageError(self._lost))
+        raise self._translate_error(operation, StorageError(self._lost))
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""
@@ -255,14 +259,14 @@ class Database:
             with self._use() as db:
                 value = db.get(key)
         except Exception as error:
-            raise self._failure("reading", error) from error
+            raise self._translate_error("reading", error) from error
         assert value is None or isinstance(value, bytes)
         return value
 
     def scan(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` key-value pairs with `start` <= key < `stop`, in key order."""
         found: list[tuple[bytes, bytes]] = []
-        for key, value in self._items(start, backwards=False):
+        for key, value in self._iterate_items(start, backwards=False):
             if len(found) >= limit or key >= stop:
                 break
             found.append((key, value))
@@ -272,11 +276,11 @@ class Database:
         """Return the key-value pair with the greatest key from `start` to `stop` inclusive, or
         None.
         """
-        for key, value in self._items(stop, backwards=True):
+        for key, value in self._iterate_items(stop, backwards=True):
             return (key, value) if key >= start else None
         return None
 
-    def _items(self, key: bytes, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
+    def _iterate_items(self, key: bytes, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
         # The iterator must not outlive this call, because it would keep the database's lock.
         try:
             with self._use() as db:
@@ -285,11 +289,11 @@ class Database:
                     assert isinstance(found, bytes)
                     yield found, value
                     last = found
-                _check_end(db, last, backwards=backwards)
+                _raise_iterator_error(db, last, backwards=backwards)
         except (AssertionError, GeneratorExit):
             raise
         except Exception as error:
-            raise self._failure("reading", error) from error
+            raise self._translate_error("reading", error) from error
 
     def new_batch(self) -> Batch:
         """Return an empty batch to fill and pass to `write`."""
@@ -342,7 +346,7 @@ class Database:
             with self._use() as db:
                 Checkpoint(db).create_checkpoint(str(path))
         except Exception as error:
-            failure = self._failure("copying", error)
+            failure = self._translate_error("copying", error)
             if isinstance(failure, DamagedDatabaseError):
                 raise failure from error
             # Raise an ordinary StorageError, because a failed checkpoint need not end the process.
@@ -371,9 +375,9 @@ class Database:
         """Read all keys, so that RocksDB checks every block. Blocks."""
         try:
             with self._use() as db:
-                _check_end(db, _last_readable(db), backwards=False)
+                _raise_iterator_error(db, _find_last_readable_key(db), backwards=False)
         except Exception as error:
-            raise self._failure("reading", error) from error
+            raise self._translate_error("reading", error) from error
 
     def disk_bytes(self) -> int:
         """Return the database's disk space, including its write-ahead log and preallocation.
@@ -401,18 +405,18 @@ class Database:
                     return
                 # Do not raise an error for corruption. The damage is recorded in a file, and the
                 # next start replaces the database.
-                if not isinstance(self._failure("closing", error), DamagedDatabaseError):
+                if not isinstance(self._translate_error("closing", error), DamagedDatabaseError):
                     raise
 
-    def _failure(self, operation: str, error: Exception) -> StorageError:
-        return self._marked(using_failure(self.path, operation, error))
+    def _translate_error(self, operation: str, error: Exception) -> StorageError:
+        return self._marked(translate_operation_error(self.path, operation, error))
 
     def _marked(self, error: StorageError) -> StorageError:
         """Return `error`, after recording any damage in the DAMAGED file for the next start."""
         if isinstance(error, DamagedDatabaseError) and not self.is_read_only:
             self.damage = str(error)
             with suppress(OSError):
-                (self.path / DAMAGED_NAME).write_text(f"{error}\n")
+                (self.path / DAMAGE_MARKER_FILE).write_text(f"{error}\n")
         return error
 
 
@@ -429,15 +433,15 @@ def directory_bytes(path: Path) -> int:
     return total
 
 
-def _last_readable(db: Rdict) -> bytes:
+def _find_last_readable_key(db: Rdict) -> bytes:
     keys, last = db.keys(), deque[object]([b""])
-    while more := deque[object](islice(keys, VERIFY_KEYS), maxlen=1):
+    while more := deque[object](islice(keys, VERIFY_KEYS_PER_STEP), maxlen=1):
         last = more
     assert isinstance(last[0], bytes)
     return last[0]
 
 
-def _check_end(db: Rdict, last: bytes, *, backwards: bool) -> None:
+def _raise_iterator_error(db: Rdict, last: bytes, *, backwards: bool) -> None:
     """Raise the error that ended an iteration at the key `last`, if there was an error.
 
     RocksDB's iterator stops at damage just as it does at the end of the data, and the binding does

@@ -17,25 +17,29 @@ from kingbus.storage.errors import (
     StorageError,
 )
 
-__all__ = ["is_disk_full_error", "opening_failure", "using_failure"]
+__all__ = ["is_disk_full_error", "translate_open_error", "translate_operation_error"]
 
-_NO_ROOM: Final = ("no space left on device", "disk quota exceeded")
+_DISK_FULL_MESSAGES: Final = ("no space left on device", "disk quota exceeded")
 _LOCKED_BY_THIS_PROCESS: Final = "lock hold by current process"
-_LOCKING: Final = "while lock file"
+_LOCK_FILE_MESSAGE: Final = "while lock file"
 _LOCKED_BY_OTHER_PROCESS: Final = "resource temporarily unavailable"
-_REFUSED: Final = ("permission denied", "operation not permitted", "read-only file system")
-_NEWER: Final = "newer version of rocksdb"
-_DAMAGED: Final = "corruption:"
-_MISSING: Final = "no such file or directory"
-_TOO_MANY: Final = "too many open files"
+_PERMISSION_MESSAGES: Final = (
+    "permission denied",
+    "operation not permitted",
+    "read-only file system",
+)
+_NEWER_VERSION_MESSAGE: Final = "newer version of rocksdb"
+_CORRUPTION_PREFIX: Final = "corruption:"
+_MISSING_FILE_MESSAGE: Final = "no such file or directory"
+_TOO_MANY_FILES_MESSAGE: Final = "too many open files"
 
 
 def is_disk_full_error(error: Exception) -> bool:
     """Return whether a RocksDB error says that the disk is full or a quota is exceeded."""
-    return any(words in str(error).lower() for words in _NO_ROOM)
+    return any(words in str(error).lower() for words in _DISK_FULL_MESSAGES)
 
 
-def opening_failure(path: Path, error: Exception) -> StorageError:
+def translate_open_error(path: Path, error: Exception) -> StorageError:
     """Translate RocksDB's error from opening the database into the StorageError to raise."""
     text = str(error).lower()
     if is_disk_full_error(error):
@@ -43,13 +47,15 @@ def opening_failure(path: Path, error: Exception) -> StorageError:
             f"the disk is full: the database {path} cannot be opened: {error}",
             hint="free some space; a few MiB are enough to serve what the node already has",
         )
-    if _LOCKED_BY_THIS_PROCESS in text or (_LOCKING in text and _LOCKED_BY_OTHER_PROCESS in text):
+    if _LOCKED_BY_THIS_PROCESS in text or (
+        _LOCK_FILE_MESSAGE in text and _LOCKED_BY_OTHER_PROCESS in text
+    ):
         return DirectoryInUseError(f"the database {path} is in use: {error}")
     found = _translate_known_error(path, error)
     return found or StorageError(f"cannot open the database {path}: {error}")
 
 
-def using_failure(path: Path, operation: str, error: Exception) -> StorageError:
+def translate_operation_error(path: Path, operation: str, error: Exception) -> StorageError:
     """Translate RocksDB's error from an open database into the StorageError that ends the
     process.
     """
@@ -60,18 +66,18 @@ def using_failure(path: Path, operation: str, error: Exception) -> StorageError:
 
 def _translate_known_error(path: Path, error: Exception) -> StorageError | None:
     text = str(error).lower()
-    if any(words in text for words in _REFUSED):
+    if any(words in text for words in _PERMISSION_MESSAGES):
         return StorageError(
             f"no permission to use the database {path}: {error}",
             hint="the user that runs this node must own the data directory and everything in it",
         )
-    if _TOO_MANY in text:
+    if _TOO_MANY_FILES_MESSAGE in text:
         return StorageError(
             f"the database {path} cannot be used: {error}",
             hint="raise the limit of open files (ulimit -n, LimitNOFILE)",
         )
-    if _NEWER in text:
+    if _NEWER_VERSION_MESSAGE in text:
         return NewerFormatError(f"the database {path} was written by a later version: {error}")
-    if text.startswith(_DAMAGED) or _MISSING in text:
+    if text.startswith(_CORRUPTION_PREFIX) or _MISSING_FILE_MESSAGE in text:
         return DamagedDatabaseError(path, str(error))
     return None

@@ -13,7 +13,7 @@ from typing import Self
 
 from kingbus.crc import crc32
 from kingbus.durable_files import replace_file
-from kingbus.storage.crash_scan import log_holds_anything, log_is_torn
+from kingbus.storage.crash_scan import has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.errors import (
     CorruptRecordError,
     NewerFormatError,
@@ -21,25 +21,25 @@ from kingbus.storage.errors import (
     StorageError,
     WrongIdentityError,
 )
-from kingbus.storage.files import LocalFileSystem, is_no_room
+from kingbus.storage.files import LocalFileSystem, is_out_of_disk_space
 from kingbus.storage.layout import (
     CHECKPOINT_DIRECTORY,
     DAMAGED_STATE_PREFIX,
-    EMPTY_NAMES,
     FORMAT_FILE,
     IDENTITY_FILE,
     LOCK_FILE,
     LOG_DIRECTORY,
     RESTORING_FILE,
     STATE_DIRECTORY,
+    UNUSED_DIRECTORY_FILE_NAMES,
 )
-from kingbus.storage.switch import finish_switch
+from kingbus.storage.switch import finish_atomic_file_changes
 from kingbus.texts import unreadable
 
 __all__ = ["FORMAT_VERSION", "DataDirectory", "Identity"]
 
 FORMAT_VERSION = 1
-_VERSION = re.compile(r"[1-9][0-9]{0,8}\n?")
+_FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +142,7 @@ class DataDirectory:
         This call blocks. Other commands refuse the directory until `finish_restore`. Raises
         StorageError if the directory contains anything else, and the errors of `open_or_create`.
         """
-        check_free(path)
+        check_empty_for_restore(path)
         return cls._open(path, create=True, restores=True)
 
     @classmethod
@@ -199,12 +199,12 @@ class DataDirectory:
         """Whether a member has ever written a term, a vote or a snapshot to this directory's
         log.
         """
-        return log_holds_anything(self.log_path)
+        return log_has_raft_state(self.log_path)
 
     @property
     def has_torn_log(self) -> bool:
         """Whether the log holds only entries of a first write that was never completed."""
-        return log_is_torn(self.log_path)
+        return has_incomplete_first_write(self.log_path)
 
     def _finish_copy(self) -> None:
         """Clean up after a crash that interrupted the copying of files between nodes.
@@ -214,7 +214,7 @@ class DataDirectory:
         """
         shutil.rmtree(self.path / CHECKPOINT_DIRECTORY, ignore_errors=True)
         try:
-            finish_switch(self._files, self.path)
+            finish_atomic_file_changes(self._files, self.path)
         except OSError as error:
             raise StorageError(
                 f"cannot finish installing the copy in {self.path}: {error}",
@@ -223,11 +223,11 @@ class DataDirectory:
 
     def _begin_restore(self) -> None:
         # Check again that the directory is empty, now that this process holds its lock.
-        check_free(self.path)
+        check_empty_for_restore(self.path)
         self.write_file(RESTORING_FILE, b"")
         try:
             for each in self.path.iterdir():
-                if each.name in EMPTY_NAMES or each.name == RESTORING_FILE:
+                if each.name in UNUSED_DIRECTORY_FILE_NAMES or each.name == RESTORING_FILE:
                     continue
                 if each.is_dir() and not each.is_symlink():
                     shutil.rmtree(each)
@@ -245,7 +245,7 @@ class DataDirectory:
         (self.path / RESTORING_FILE).unlink()
         self._files.sync_directory(self.path)
 
-    def put_state_aside(self) -> Path:
+    def move_database_aside(self) -> Path:
         """Rename the database, so that the next start rebuilds it from the log. Blocks."""
         number = 1
         while (aside := self.path / f"{DAMAGED_STATE_PREFIX}{number}").exists():
@@ -319,7 +319,7 @@ class DataDirectory:
             replace_file(target, data, mode=mode)
         except OSError as error:
             problem = f"cannot write {target}: {error}"
-            if is_no_room(error):
+            if is_out_of_disk_space(error):
                 raise NoRoomError(problem, hint="free some space") from error
             raise StorageError(problem) from error
 
@@ -332,7 +332,7 @@ class DataDirectory:
             return
         except (OSError, ValueError) as error:
             raise CorruptRecordError(path, 0, str(error)) from error
-        if not _VERSION.fullmatch(text):
+        if not _FORMAT_VERSION_PATTERN.fullmatch(text):
             raise CorruptRecordError(path, 0, f"{text[:40]!r} is not a format version")
         if int(text) > FORMAT_VERSION:
             raise NewerFormatError(
@@ -340,21 +340,22 @@ class DataDirectory:
             )
 
 
-def check_free(path: Path) -> None:
+def check_empty_for_restore(path: Path) -> None:
     """Raise StorageError unless a log can be restored to this directory. Creates nothing."""
     try:
         found = {each.name for each in path.iterdir()} if path.exists() else set()
     except OSError as error:
         raise StorageError(f"cannot use the data directory {path}: {error}") from error
     is_unfinished = {FORMAT_FILE, RESTORING_FILE} <= found
-    if not is_unfinished and found - EMPTY_NAMES:
+    if not is_unfinished and found - UNUSED_DIRECTORY_FILE_NAMES:
         raise StorageError(
-            f"{path} is not empty: it has {', '.join(sorted(found - EMPTY_NAMES)[:3])}",
+            f"{path} is not empty: it has "
+            f"{', '.join(sorted(found - UNUSED_DIRECTORY_FILE_NAMES)[:3])}",
             hint="Nothing was changed. Restore to a new directory, or move the files elsewhere.",
         )
 
 
-def remove_damaged_states(path: Path) -> None:
+def remove_damaged_databases(path: Path) -> None:
     """Delete the damaged RocksDB directories that were moved aside. This call blocks.
 
     The configured disk space (`reserve-data-size`) has room for only one database.

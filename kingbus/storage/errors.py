@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from kingbus.errors import REPLACE_MEMBER, KingbusError
+from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 
 __all__ = [
     "CorruptRecordError",
@@ -31,7 +31,7 @@ class CorruptRecordError(StorageError):
     hint = (
         "check the disk. A running node repairs its log from the other members; for one that does "
         "not start, run `kingbus storage repair --data-dir DIR --from ADMIN_URL`. If that fails, "
-        f"{REPLACE_MEMBER}"
+        f"{REPLACE_MEMBER_ADVICE}"
     )
     wait_seconds = 0.0
     """How long a reader should keep retrying the read, because the node is repairing its log."""
@@ -46,7 +46,7 @@ class CorruptRecordError(StorageError):
 class DamagedDatabaseError(StorageError):
     """The database is damaged. The log, from which it can be rebuilt, may be intact."""
 
-    hint = f"check the disk; then {REPLACE_MEMBER}"
+    hint = f"check the disk; then {REPLACE_MEMBER_ADVICE}"
 
     def __init__(self, path: Path, what: str) -> None:
         super().__init__(f"the database {path} is damaged: {' '.join(what.split())}")
@@ -85,7 +85,8 @@ class SealedLogError(StorageError):
     """A part of the log cannot be read, because it is encrypted with a key that this node lacks."""
 
     hint = (
-        f"name the file with that key in cluster-key-file; if that file is lost, {REPLACE_MEMBER}"
+        "name the file with that key in cluster-key-file; if "
+        f"that file is lost, {REPLACE_MEMBER_ADVICE}"
     )
 
 

@@ -20,18 +20,18 @@ from typing import Protocol
 from kingbus import durable_files
 from kingbus.storage import mounts
 from kingbus.storage.errors import DirectoryInUseError
-from kingbus.syscalls import read_cached
+from kingbus.syscalls import read_from_page_cache
 
 __all__ = [
     "DescriptorPool",
     "FileSystem",
     "LocalFileSystem",
     "ReplacedFile",
-    "is_no_room",
-    "opened",
+    "is_out_of_disk_space",
+    "open_descriptor",
     "remove_tree",
     "write_all",
-    "write_new",
+    "write_and_sync_new_file",
 ]
 
 Buffer = bytes | bytearray | memoryview
@@ -43,7 +43,7 @@ CLOSE_LATER_BYTES_MIN = 4 << 20
 
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
-CLOSE_LATER_FREE_TIMES = 4
+CLOSE_LATER_FREE_SPACE_FACTOR = 4
 """A removed file is closed at once, not in the background, if the free disk space is less than this
 many times the file's size.
 """
@@ -57,7 +57,7 @@ ignored.
 """
 
 
-def is_no_room(error: OSError) -> bool:
+def is_out_of_disk_space(error: OSError) -> bool:
     """Return whether the error says that the disk is full or a quota is exceeded."""
     return error.errno in {errno.ENOSPC, errno.EDQUOT}
 
@@ -76,7 +76,7 @@ class FileSystem(Protocol):
 
     def close(self, fd: int) -> None: ...
 
-    def close_removed(self, fd: int) -> None:
+    def close_deleted_file(self, fd: int) -> None:
         """Close a removed file, possibly in the background, because freeing its space is slow."""
         ...
 
@@ -84,7 +84,7 @@ class FileSystem(Protocol):
         """Read up to `length` bytes; fewer only at the end of the file."""
         ...
 
-    def pread_now(self, fd: int, length: int, offset: int) -> bytes | None:
+    def pread_if_cached(self, fd: int, length: int, offset: int) -> bytes | None:
         """Read like `pread`, or return None if that would or might wait for a disk."""
         ...
 
@@ -106,7 +106,7 @@ class FileSystem(Protocol):
 
     def size(self, fd: int) -> int: ...
 
-    def next_data(self, fd: int, offset: int) -> int | None:
+    def find_next_data_offset(self, fd: int, offset: int) -> int | None:
         """Return the first offset at or after `offset` that is not in a hole, or None if there is
         none.
         """
@@ -169,11 +169,11 @@ class LocalFileSystem:
     def close(self, fd: int) -> None:
         os.close(fd)
 
-    def close_removed(self, fd: int) -> None:
+    def close_deleted_file(self, fd: int) -> None:
         size, disk = self.size(fd), os.fstatvfs(fd)
         if (
             size >= CLOSE_LATER_BYTES_MIN
-            and disk.f_bavail * disk.f_frsize >= CLOSE_LATER_FREE_TIMES * size
+            and disk.f_bavail * disk.f_frsize >= CLOSE_LATER_FREE_SPACE_FACTOR * size
             and _closer_places.acquire(blocking=False)
         ):
             _closer.submit(os.close, fd).add_done_callback(lambda _: _closer_places.release())
@@ -191,10 +191,10 @@ class LocalFileSystem:
             data += more
         return data
 
-    def pread_now(self, fd: int, length: int, offset: int) -> bytes | None:
+    def pread_if_cached(self, fd: int, length: int, offset: int) -> bytes | None:
         data = bytearray(length)
         try:
-            count = read_cached(fd, data, offset)
+            count = read_from_page_cache(fd, data, offset)
         except OSError as error:
             if error.errno in {errno.EAGAIN, errno.EOPNOTSUPP}:
                 return None
@@ -219,7 +219,7 @@ class LocalFileSystem:
     def size(self, fd: int) -> int:
         return os.fstat(fd).st_size
 
-    def next_data(self, fd: int, offset: int) -> int | None:
+    def find_next_data_offset(self, fd: int, offset: int) -> int | None:
         """Find the next data with SEEK_DATA, which skips preallocated space as a hole."""
         if offset >= self.size(fd):
             return None
@@ -280,7 +280,7 @@ class LocalFileSystem:
             os.pwrite(fd, f"{os.getpid()}\n".encode("ascii"), 0)
         except OSError as error:
             # Ignore a full disk, because the process id in the lock file is only informative.
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 os.close(fd)
                 raise
         return fd
@@ -319,7 +319,7 @@ def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int
 
 
 @contextmanager
-def opened(
+def open_descriptor(
     files: FileSystem, path: Path, *, create: bool = False, write: bool = False
 ) -> Iterator[int]:
     """Open a file, yield its descriptor, and close it after the `with` block."""
@@ -330,10 +330,10 @@ def opened(
         files.close(fd)
 
 
-def write_new(files: FileSystem, path: Path, data: bytes) -> None:
+def write_and_sync_new_file(files: FileSystem, path: Path, data: bytes) -> None:
     """Write and sync a new file, replacing anything at `path`. The caller syncs the directory."""
     remove_tree(files, path)
-    with opened(files, path, create=True) as fd:
+    with open_descriptor(files, path, create=True) as fd:
         write_all(files, fd, [data], 0)
         files.fsync(fd)
 
@@ -363,10 +363,10 @@ class ReplacedFile:
         it.
         """
         fd = files.open(path)
-        weakref.finalize(self, files.close_removed, fd).atexit = False
+        weakref.finalize(self, files.close_deleted_file, fd).atexit = False
         self.fd = fd
 
-    def instead_of(self, fd: int) -> int:
+    def choose_descriptor(self, fd: int) -> int:
         """Return the old file's descriptor if the file was replaced, and otherwise `fd`, opened by
         name.
         """
@@ -419,7 +419,7 @@ class DescriptorPool:
                 self._gone.add(path)
             closing = self._idle.pop(path, [])
         for fd in closing:
-            self._files.close_removed(fd)
+            self._files.close_deleted_file(fd)
 
     def close(self) -> None:
         """Close all idle descriptors, and those in use when they are returned."""
@@ -451,4 +451,4 @@ class DescriptorPool:
         for old in closing:
             self._files.close(old)
         for old in removed:
-            self._files.close_removed(old)
+            self._files.close_deleted_file(old)

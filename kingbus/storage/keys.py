@@ -21,79 +21,79 @@ in values are little-endian, as everywhere on the disk. A letter is never reused
 import struct
 
 __all__ = [
-    "APPLIED",
-    "CHANNEL_MAX",
-    "FORMAT",
-    "INSTALLING",
-    "MEMBERS",
-    "NUMBER_MAX",
+    "APPLIED_INDEX_KEY",
+    "CHANNEL_NUMBER_MAX",
+    "FORMAT_VERSION_KEY",
+    "INSTALLING_SNAPSHOT_KEY",
+    "KEY_NUMBER_MAX",
+    "MEMBERS_KEY",
     "batch_key",
-    "channel_of",
     "checkpoint_key",
+    "extract_key_channel",
+    "extract_key_number",
     "file_key",
-    "layout_key",
-    "number_of",
+    "file_start_state_key",
     "span_key",
-    "start_key",
+    "span_layout_key",
 ]
 
-FORMAT = b"v"
-APPLIED = b"a"
-MEMBERS = b"m"
-INSTALLING = b"i"
+FORMAT_VERSION_KEY = b"v"
+APPLIED_INDEX_KEY = b"a"
+MEMBERS_KEY = b"m"
+INSTALLING_SNAPSHOT_KEY = b"i"
 
-NUMBER_MAX = 2**64 - 1
-CHANNEL_MAX = 2**32 - 1
+KEY_NUMBER_MAX = 2**64 - 1
+CHANNEL_NUMBER_MAX = 2**32 - 1
 
-_CHANNEL = struct.Struct(">cI")
-_ROW = struct.Struct(">cIQ")
+_CHANNEL_KEY_STRUCT = struct.Struct(">cI")
+_ROW_KEY_STRUCT = struct.Struct(">cIQ")
 
 
 def checkpoint_key(channel: int) -> bytes:
     """Return the RocksDB key under which the latest saved state of a replication channel is
     stored.
     """
-    return _CHANNEL.pack(b"s", channel)
+    return _CHANNEL_KEY_STRUCT.pack(b"s", channel)
 
 
 def batch_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key of the metadata about the binlog events in Raft log entry `index`."""
-    return _ROW.pack(b"b", channel, index)
+    return _ROW_KEY_STRUCT.pack(b"b", channel, index)
 
 
 def span_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key of the summary of a span (a group of small Raft log entries that is
     read at once) that begins with entry `index`.
     """
-    return _ROW.pack(b"n", channel, index)
+    return _ROW_KEY_STRUCT.pack(b"n", channel, index)
 
 
-def layout_key(channel: int, index: int) -> bytes:
+def span_layout_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key of the byte layout of a span (a group of small Raft log entries that
     is read at once) that ends with entry `index`.
     """
-    return _ROW.pack(b"l", channel, index)
+    return _ROW_KEY_STRUCT.pack(b"l", channel, index)
 
 
 def file_key(channel: int, ordinal: int) -> bytes:
     """Return the database key of a binlog file's row."""
-    return _ROW.pack(b"f", channel, ordinal)
+    return _ROW_KEY_STRUCT.pack(b"f", channel, ordinal)
 
 
-def start_key(channel: int, ordinal: int) -> bytes:
+def file_start_state_key(channel: int, ordinal: int) -> bytes:
     """Return the database key of the relay state just before a binlog file began."""
-    return _ROW.pack(b"t", channel, ordinal)
+    return _ROW_KEY_STRUCT.pack(b"t", channel, ordinal)
 
 
-def channel_of(key: bytes) -> int:
+def extract_key_channel(key: bytes) -> int:
     """Extract the channel number from a checkpoint's key."""
-    _, channel = _CHANNEL.unpack(key)
+    _, channel = _CHANNEL_KEY_STRUCT.unpack(key)
     assert isinstance(channel, int)
     return channel
 
 
-def number_of(key: bytes) -> int:
+def extract_key_number(key: bytes) -> int:
     """Extract the entry index or file ordinal from a row's key."""
-    _, _, number = _ROW.unpack(key)
+    _, _, number = _ROW_KEY_STRUCT.unpack(key)
     assert isinstance(number, int)
     return number

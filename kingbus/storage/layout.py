@@ -30,7 +30,7 @@ BALLAST_FILE: Final = "ballast"
 """The file that reserves disk space for the database. It is deleted when the disk is full."""
 COPY_DIRECTORY: Final = "copy"
 """The folder in which files copied from another member wait until they are installed."""
-SWITCH_FILE: Final = "installing"
+PENDING_OPERATIONS_FILE: Final = "installing"
 """The file that lists the renames and writes that install files copied from another node. After a
 crash, opening the data directory completes these operations.
 """
@@ -42,22 +42,22 @@ files for another node to copy.
 # A node refuses to start in a directory that contains any of the next three files.
 RESTORING_FILE: Final = "restoring"
 """The marker file that exists while a restore from an archive is incomplete."""
-REMOVED_FILE: Final = "removed.json"
+REMOVED_MARKER_FILE: Final = "removed.json"
 """The marker file that says that the member was removed from the cluster."""
-FORGOT_FILE: Final = "forgot.json"
+LOST_LOG_MARKER_FILE: Final = "forgot.json"
 """The marker file that says that the member lost its log and then started with an empty log."""
 
-UNCONFIRMED_FILE: Final = "unconfirmed"
+UNCONFIRMED_START_FILE: Final = "unconfirmed"
 """The marker file of a member that started with an empty log and has yet to confirm that it never
 had an earlier log.
 """
-BEHIND_FILE: Final = "logins-from"
+LOGINS_FROM_INDEX_FILE: Final = "logins-from"
 """The file with the log index that a member which is far behind must apply before it accepts
 logins.
 """
 RESTORED_FILE: Final = "restored-from"
 """The file that names the archive from which the directory was restored."""
-JOINED_FILE: Final = "joined.members"
+JOINED_MEMBERS_FILE: Final = "joined.members"
 """The file with the membership that a node received when it joined. The file is empty while it is
 unknown whether the cluster has added the node.
 """
@@ -65,7 +65,7 @@ PEER_URL_FILE: Final = "peer-url"
 """The file with the URL at which other members reach this node, if the configured URL is a
 wildcard.
 """
-STANDALONE_FILE: Final = "standalone-peer"
+STANDALONE_PEER_URL_FILE: Final = "standalone-peer"
 """The file with the peer URL that identifies a node without a configuration file."""
 
 KEY_FILE: Final = "cluster.key"
@@ -78,12 +78,12 @@ AUTHORITY_FILE: Final = "authority"
 """The file with the key id and generation of the certificate authority, once the authority has
 changed.
 """
-PASSWORDS_FILE: Final = "passwords-read"
+PASSWORD_DIGESTS_FILE: Final = "passwords-read"
 """The file with digests of the password files' contents when they were last read."""
-REPLICAS_FILE: Final = "replicas-seen"
+REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 """The file with the replicas' last known positions, which must survive a restart of all members."""
 
-CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
+FILES_CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
 """The files that a start creates before the cluster has accepted the node, in the order of
 removal.
 """
@@ -95,19 +95,19 @@ MEMBER_FILE_NAMES: Final = (
     KEY_FILE,
     PEER_TLS_FILE,
     AUTHORITY_FILE,
-    PASSWORDS_FILE,
-    REPLICAS_FILE,
-    BEHIND_FILE,
-    REMOVED_FILE,
-    FORGOT_FILE,
-    UNCONFIRMED_FILE,
+    PASSWORD_DIGESTS_FILE,
+    REPLICA_POSITIONS_FILE,
+    LOGINS_FROM_INDEX_FILE,
+    REMOVED_MARKER_FILE,
+    LOST_LOG_MARKER_FILE,
+    UNCONFIRMED_START_FILE,
     IDENTITY_FILE,
-    JOINED_FILE,
+    JOINED_MEMBERS_FILE,
 )
 """The files that an attempt to start as a member leaves. Removing them in this order is safe even
 if the removal is interrupted.
 """
-EMPTY_NAMES: Final = frozenset(
+UNUSED_DIRECTORY_FILE_NAMES: Final = frozenset(
     {FORMAT_FILE, f"{FORMAT_FILE}.new", LOCK_FILE, "lost+found", f"{RESTORING_FILE}.new"}
 )
 """The names that an unused data directory may contain, even after an interrupted start or

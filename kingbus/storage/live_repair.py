@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from kingbus.storage.block import HeadBytes
+from kingbus.storage.block import HeadLengthFunction
 from kingbus.storage.errors import NoRoomError, StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.repair import RepairResult, SegmentRepair
@@ -15,7 +15,7 @@ def repair_segment(
     store: LogStore,
     segment: Segment,
     fetch: Fetch,
-    head_bytes: HeadBytes,
+    head_bytes: HeadLengthFunction,
     pause: Callable[[], None] = lambda: None,
 ) -> RepairResult | None:
     """Repair a closed segment and clear its recorded damage. Returns None if the segment was
@@ -33,7 +33,7 @@ def repair_segment(
         start=store.log_start,
     )
     try:
-        with store.opened_for_repair(segment) as (fd, seen, after):
+        with store.open_segment_for_repair(segment) as (fd, seen, after):
 
             def install(new: Path, index: SegmentIndex) -> None:
                 stop = after.first_index
@@ -47,12 +47,12 @@ def repair_segment(
                 if not repair.in_place(pause):
                     # Take space for the repair even if `reserve-data-size` is used up, because the
                     # damage may be delaying a purge.
-                    store.lend_room(seen.file_bytes, to="repair")
+                    store.reserve_temporary_space(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
                         raise NoRoomError("the disk has no room for a copy of the segment")
                     repair.rewrite(install)
             finally:
-                store.lend_room(0, to="repair")
+                store.reserve_temporary_space(0, to="repair")
                 if repair.fault is not None:
                     store.damages.note(segment, repair.fault)
     except OSError as error:

@@ -5,9 +5,9 @@
 Threads: `write`, `note_idle`, `truncate_before` and `close` run in a thread, one at a time.
 `publish`, the methods of `raft.storage.Storage`, `cached` and the setters run on the event loop.
 `read` runs in any thread at any time. Nobody sees the result of a `write` before `publish`, which
-must follow each `write` before the next one; `write_steady` and `publish_steady` are such a pair
-too. The few structures that readers share are changed under a lock, which nobody holds while
-reading or writing a file.
+must follow each `write` before the next one; `write_single_entry` and `publish_single_entry` are
+such a pair too. The few structures that readers share are changed under a lock, which nobody holds
+while reading or writing a file.
 
 A directory with a log looks like this:
 
@@ -32,7 +32,12 @@ from kingbus.problems import Problem
 from kingbus.raft.storage import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
 from kingbus.storage.appender import Appender, Change
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, AtRestStatus, Keyring
+from kingbus.storage.at_rest import (
+    PLAIN_LOG_ENCODING,
+    Keyring,
+    LogEncodingSettings,
+    LogEncodingStatus,
+)
 from kingbus.storage.crash_scan import TornTail
 from kingbus.storage.errors import FatalStorageError, NoRoomError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
@@ -45,12 +50,12 @@ from kingbus.storage.stored_entries import StoredEntries
 
 __all__ = ["LogStore", "LogWrite", "TornTail"]
 
-CACHE_BYTES = 64 << 20
+ENTRY_CACHE_BYTES = 64 << 20
 """The default size of the entry cache. It fits the uncommitted entries (48 MiB) and those being
 sent to a follower (16 MiB). With less, a loaded leader would read from disk the entries that it
 still has to send and apply.
 """
-MARGIN_BYTES_MAX = 64 << 20
+FREE_MARGIN_BYTES_MAX = 64 << 20
 """The space that stays free when the log counts as full. It is for Raft's own small entries, and
 for unused space at the end of a segment.
 """
@@ -84,7 +89,7 @@ class LogStore(StoredEntries):
         reserve_bytes: int,
         index_bytes: int,
         cache_bytes: int,
-        at_rest: AtRest = PLAIN_AT_REST,
+        at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING,
         keys: Keyring | None = None,
     ) -> None:
         super().__init__(
@@ -121,7 +126,7 @@ class LogStore(StoredEntries):
 
         self._appender: Appender | None = None
         self._unpublished: tuple[LogWrite, Change] | None = None
-        # These are the start and end offsets of the entry that `write_steady` has written but
+        # These are the start and end offsets of the entry that `write_single_entry` has written but
         # readers cannot see yet.
         self._steady: tuple[int, int] | None = None
         self._obsolete: deque[Segment] = deque()
@@ -137,12 +142,12 @@ class LogStore(StoredEntries):
         segment_bytes: int,
         reserve_bytes: int,
         index_bytes: int = 0,
-        cache_bytes: int = CACHE_BYTES,
+        cache_bytes: int = ENTRY_CACHE_BYTES,
         cluster_id: int = 0,
         member_id: int = 0,
         former_ids: Sequence[int] = (),
         files: FileSystem | None = None,
-        at_rest: AtRest = PLAIN_AT_REST,
+        at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING,
         keys: Keyring | None = None,
     ) -> Self:
         """Open the log in a directory, or create an empty log. This call blocks.
@@ -275,9 +280,9 @@ class LogStore(StoredEntries):
         assert self._unpublished is None and self._steady is None, "publish the write before"
         appender = self._require_appender()
         hard_state = write.hard_state if write.hard_state != appender.hard_state else None
-        log_start = self._newer_conf(appender)
+        log_start = self._get_unsaved_configuration(appender)
         try:
-            self._remove_obsolete()
+            self._delete_obsolete_segments()
             if write.snapshot is not None:
                 log_start = _log_start_of_snapshot(write.snapshot)
             change = appender.append(
@@ -298,11 +303,11 @@ class LogStore(StoredEntries):
             raise
         self._unpublished = (write, change)
 
-    def write_steady(self, entry: Entry, hard_state: HardState) -> None:
+    def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
         """Write and sync one entry on the steady path, with fewer calls than `write`.
 
         The bytes written and the errors are those of `write`, to which this method falls back in
-        any unusual case. This call blocks, and `publish_steady` must follow.
+        any unusual case. This call blocks, and `publish_single_entry` must follow.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         appender = self._appender
@@ -310,7 +315,7 @@ class LogStore(StoredEntries):
             start = appender.log_start
             if self._conf == (start.conf_index, start.conf_state):
                 try:
-                    self._steady = appender.append_steady(entry, hard_state)
+                    self._steady = appender.append_single_entry(entry, hard_state)
                 except OSError as cause:
                     raise self._fail("writing the log", cause) from cause
         if self._steady is None:
@@ -328,7 +333,7 @@ class LogStore(StoredEntries):
             if appender.active in self.damages:
                 with suppress(NoRoomError):
                     self._show(appender.end_segment())
-            self._remove_obsolete()
+            self._delete_obsolete_segments()
             return appender.note_idle()
         except OSError as error:
             raise self._fail("syncing the log", error) from error
@@ -344,7 +349,7 @@ class LogStore(StoredEntries):
         if index <= self.first_index():
             return
         appender = self._require_appender()
-        old = self._newer_conf(appender) or appender.log_start
+        old = self._get_unsaved_configuration(appender) or appender.log_start
         start = LogStart(
             index=index - 1,
             term=self.term(index - 1),
@@ -353,12 +358,12 @@ class LogStore(StoredEntries):
         )
         try:
             change = appender.append(log_start=start)
-            change.obsolete += appender.drop_before(index)
+            change.obsolete += appender.drop_segments_before(index)
             change.segments = tuple(appender.segments)
             self._show(change)
             with self._lock:
                 self._checked.forget_before(index)
-            self._remove_obsolete()
+            self._delete_obsolete_segments()
         except OSError as error:
             raise self._fail("truncating the log", error) from error
 
@@ -373,14 +378,14 @@ class LogStore(StoredEntries):
         self._failed = FatalStorageError(f"{operation} in {self._directory}: {error}")
         return self._failed
 
-    def _newer_conf(self, appender: Appender) -> LogStart | None:
+    def _get_unsaved_configuration(self, appender: Appender) -> LogStart | None:
         index, state = self._conf
         known = appender.log_start
         if (index, state) == (known.conf_index, known.conf_state):
             return None
         return LogStart(index=known.index, term=known.term, conf_index=index, conf_state=state)
 
-    def _remove_obsolete(self) -> None:
+    def _delete_obsolete_segments(self) -> None:
         """Delete the files of segments that have left the log. After a crash, opening the log
         deletes them.
         """
@@ -393,7 +398,7 @@ class LogStore(StoredEntries):
                 # Ignore a failure to open the file, because the process may be out of file
                 # descriptors.
                 with suppress(OSError):
-                    holding.callback(self._files.close_removed, self._files.open(segment.path))
+                    holding.callback(self._files.close_deleted_file, self._files.open(segment.path))
                 with self._naming:
                     self._files.unlink(segment.path)
             self._pool.drop(segment.path)
@@ -408,7 +413,7 @@ class LogStore(StoredEntries):
         taken = self.index_bytes + self._lent_bytes + closed_bytes
         return self.reserve_bytes - taken - 2 * self._segment_bytes
 
-    def lend_room(self, size: int, *, to: str = "copy") -> None:
+    def reserve_temporary_space(self, size: int, *, to: str = "copy") -> None:
         """Set aside `size` bytes of the configured disk space (`reserve-data-size`) for the
         temporary files of the task named `to`.
 
@@ -419,7 +424,7 @@ class LogStore(StoredEntries):
             self._loans[to] = size
             self._lent_bytes = sum(self._loans.values())
         if size and self.spare_bytes < self.packing_bytes and (appender := self._appender):
-            appender.release_next()
+            appender.delete_preallocated_segment()
 
     # Methods that run on the event loop
 
@@ -441,8 +446,8 @@ class LogStore(StoredEntries):
                 indexes = [entry.index for entry in write.entries]
                 self._checked.add(min(indexes), max(indexes) + 1)
 
-    def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Make the result of a completed `write_steady` visible to readers."""
+    def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
+        """Make the result of a completed `write_single_entry` visible to readers."""
         if self._steady is None:
             assert self._unpublished is not None, "not written"
             self.publish(self._unpublished[0])
@@ -456,7 +461,7 @@ class LogStore(StoredEntries):
             self._hard_state = hard_state
             self._last_index = index
             self._checked.add(index, index + 1)
-        self._cache.add_steady(entry)
+        self._cache.add_next_entry(entry)
 
     def _show(self, change: Change) -> None:
         with self._lock:
@@ -506,7 +511,7 @@ class LogStore(StoredEntries):
         `pending_bytes` that are being written.
 
         Space is counted in whole segments, because a segment is allocated in full when it begins.
-        `MARGIN_BYTES_MAX`, or half a segment if that is less, stays free.
+        `FREE_MARGIN_BYTES_MAX`, or half a segment if that is less, stays free.
         """
         if self.is_out_of_room:
             return False
@@ -515,7 +520,7 @@ class LogStore(StoredEntries):
         free -= max(segment, self._active_bytes)
         # The space left in the active segment is already allocated.
         room = max(0, segment - self._active_bytes) + max(0, free // segment) * segment
-        return room >= min(MARGIN_BYTES_MAX, segment // 2) + pending_bytes
+        return room >= min(FREE_MARGIN_BYTES_MAX, segment // 2) + pending_bytes
 
     @property
     def segment_bytes(self) -> int:
@@ -540,17 +545,17 @@ class LogStore(StoredEntries):
         return self._files
 
     @property
-    def at_rest(self) -> AtRest:
+    def at_rest(self) -> LogEncodingSettings:
         """The compression and encryption settings for new entries."""
         return self._at_rest
 
-    def form(self) -> AtRest:
+    def form(self) -> LogEncodingSettings:
         """Return the compression and encryption settings with which the last segment can be
         continued.
         """
         header = self._segments[-1].header
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
-        return AtRest(level=int(header.transforms and key is None), key=key)
+        return LogEncodingSettings(level=int(header.transforms and key is None), key=key)
 
     def seal_note(self, data: bytes) -> bytes:
         """Encode a summary of Raft log entries (such as their table names) for storage in the
@@ -569,13 +574,13 @@ class LogStore(StoredEntries):
         """
         return open_note(stored, self.keys)
 
-    def at_rest_status(self) -> AtRestStatus:
+    def at_rest_status(self) -> LogEncodingStatus:
         """Report the compression and encryption settings and statistics of this log, without
         blocking.
         """
         packer = self._appender.packer if self._appender is not None else None
         headers = [segment.header for segment in self._segments]
-        return AtRestStatus(
+        return LogEncodingStatus(
             level=self._at_rest.level,
             key_id=self._at_rest.key_id,
             data_bytes=packer.data_bytes if packer is not None else 0,

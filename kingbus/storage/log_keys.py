@@ -8,7 +8,7 @@ directory. A missing key is reported where it is needed: by `LogStore.open`, and
 from pathlib import Path
 
 from kingbus.security.secrets import ClusterSecret, SecretError
-from kingbus.storage.at_rest import Keyring, RestKey
+from kingbus.storage.at_rest import Keyring, LogEncryptionKey
 from kingbus.storage.layout import KEY_FILE
 
 __all__ = ["log_keys", "log_keys_of_file"]
@@ -24,7 +24,7 @@ def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
         secret = configured or ClusterSecret.load(data_dir / KEY_FILE)
     except SecretError:
         return Keyring()
-    return Keyring(RestKey.of(each) for each in (secret, *secret.others))
+    return Keyring(LogEncryptionKey.of(each) for each in (secret, *secret.others))
 
 
 def log_keys_of_file(data_dir: Path, key_file: Path | None) -> Keyring:

@@ -6,14 +6,14 @@ from typing import Final
 
 __all__ = ["device_overwrites_in_place", "overwrites_in_place"]
 
-_MOUNT_TABLE: Final = Path("/proc/self/mountinfo")
-_IN_PLACE_TYPES: Final = frozenset({b"ext4", b"xfs"})
+_MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
+_IN_PLACE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 
 
 def overwrites_in_place(directory: Path) -> bool:
     """Return whether the directory's file system is known to overwrite data without its journal."""
     try:
-        return device_overwrites_in_place(_MOUNT_TABLE.read_bytes(), directory.stat().st_dev)
+        return device_overwrites_in_place(_MOUNTINFO_PATH.read_bytes(), directory.stat().st_dev)
     except OSError:
         return False
 
@@ -31,5 +31,7 @@ def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
             # The fields after the dash are the file system's type, its source device and its mount
             # options.
             fields = file_system.split(b" ")
-            return fields[0] in _IN_PLACE_TYPES and b"data=journal" not in fields[-1].split(b",")
+            return fields[0] in _IN_PLACE_FILE_SYSTEMS and b"data=journal" not in fields[-1].split(
+                b","
+            )
     return False

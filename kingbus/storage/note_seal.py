@@ -13,8 +13,8 @@ from cryptography.exceptions import InvalidTag
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import Keyring
 
-_CLEAR: Final = bytes(8)
-_SALT: Final = b"notes"
+_UNENCRYPTED_KEY_ID: Final = bytes(8)
+_KEY_DERIVATION_SALT: Final = b"notes"
 """The salt for deriving the key that encrypts the database's summaries of log entries. It takes the
 place of a segment id, so that the summaries have their own key.
 """
@@ -25,21 +25,27 @@ def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
     that id is empty.
     """
     if not key_id:
-        return _CLEAR + data
+        return _UNENCRYPTED_KEY_ID + data
     nonce = os.urandom(NONCE_BYTES)
-    return bytes.fromhex(key_id) + nonce + keys.cipher(key_id, _SALT).encrypt(nonce, data, None)
+    return (
+        bytes.fromhex(key_id)
+        + nonce
+        + keys.cipher(key_id, _KEY_DERIVATION_SALT).encrypt(nonce, data, None)
+    )
 
 
 def open_note(stored: bytes, keys: Keyring) -> bytes | None:
     """Decode a summary of Raft log entries from the database, or return None if its encryption key
     is unknown or the data was modified.
     """
-    key, rest = stored[: len(_CLEAR)], stored[len(_CLEAR) :]
-    if key == _CLEAR:
+    key, rest = stored[: len(_UNENCRYPTED_KEY_ID)], stored[len(_UNENCRYPTED_KEY_ID) :]
+    if key == _UNENCRYPTED_KEY_ID:
         return rest
     if key.hex() not in keys:
         return None
     try:
-        return keys.cipher(key.hex(), _SALT).decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], None)
+        return keys.cipher(key.hex(), _KEY_DERIVATION_SALT).decrypt(
+            rest[:NONCE_BYTES], rest[NONCE_BYTES:], None
+        )
     except (InvalidTag, ValueError):
         return None

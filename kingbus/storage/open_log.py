@@ -13,25 +13,25 @@ from kingbus.inputs.units import format_size
 from kingbus.problems import OTHER, Problem
 from kingbus.raft.types import HardState
 from kingbus.storage.appender import Appender
-from kingbus.storage.at_rest import AtRest, Keyring
+from kingbus.storage.at_rest import Keyring, LogEncodingSettings
 from kingbus.storage.crash_scan import (
     FoundLog,
     TornTail,
-    check_ids,
+    check_segment_owner,
     check_tail,
     find_log,
     rewrite_unsynced_tail,
 )
 from kingbus.storage.errors import NotEnoughSpaceError, StorageError
-from kingbus.storage.files import FileSystem, is_no_room
+from kingbus.storage.files import FileSystem, is_out_of_disk_space
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import (
-    NEXT_NAME,
-    PACKING_NAME,
-    REPAIR_NAME,
+    PACKING_TEMP_FILE,
+    PREALLOCATED_SEGMENT_FILE,
+    REPAIR_TEMP_FILE,
     Segment,
     SegmentIndex,
-    sequence_of,
+    parse_segment_sequence,
 )
 
 
@@ -67,7 +67,7 @@ class LogOpener:
     cluster_id: int
     member_id: int
     former_ids: Sequence[int]
-    at_rest: AtRest
+    at_rest: LogEncodingSettings
     keys: Keyring
     may_preallocate: Callable[[int], bool]
     load_index: Callable[[Segment], SegmentIndex]
@@ -76,20 +76,20 @@ class LogOpener:
         """Open or create the log. The caller must hold the directory's lock. This call blocks."""
         files, directory = self.files, self.directory
         names = files.names(directory)
-        for name in (NEXT_NAME, REPAIR_NAME, PACKING_NAME):
+        for name in (PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, PACKING_TEMP_FILE):
             if name in names:  # An interrupted run may have left an incomplete segment.
                 files.unlink(directory / name)
         problems = self._check_space()
         found = find_log(files, directory)
         segments = found.segments if found else []
         for segment in segments:
-            check_ids(
+            check_segment_owner(
                 segment,
                 cluster_id=self.cluster_id,
                 member_id=self.member_id,
                 former_ids=self.former_ids,
             )
-        keys = needed_keys(self.keys, segments, {self.at_rest.key_id: directory})
+        keys = select_required_keys(self.keys, segments, {self.at_rest.key_id: directory})
         newest = segments[-1].header if segments else None
         appender = Appender(
             files,
@@ -144,7 +144,7 @@ class LogOpener:
             try:
                 files.allocate(fd, max(self.segment_bytes, replay.end))
             except OSError as error:
-                if not is_no_room(error):
+                if not is_out_of_disk_space(error):
                     raise
                 appender.space_exhausted = True
             files.fsync(fd)
@@ -165,7 +165,7 @@ class LogOpener:
         held = sum(
             files.file_bytes(directory / name)
             for name in files.names(directory)
-            if sequence_of(name) is not None
+            if parse_segment_sequence(name) is not None
         )
         free = files.free_bytes(directory)
         if held + free < 2 * self.segment_bytes:
@@ -207,12 +207,12 @@ def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
         log_start=replay.log_start,
         hard_state=replay.hard_state,
         last_index=replay.index.last_index,
-        keys=needed_keys(keys, found.segments),
+        keys=select_required_keys(keys, found.segments),
         torn_tail=torn_tail,
     )
 
 
-def needed_keys(
+def select_required_keys(
     keys: Keyring, segments: Iterable[Segment], more: dict[str, Path] | None = None
 ) -> Keyring:
     """Return a keyring with only the keys that `segments` need and the key ids in `more`.

@@ -14,20 +14,20 @@ from kingbus.crc import crc32
 from kingbus.raft.types import Entry
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import BlockRange, HeadBytes, open_block, pack_block
+from kingbus.storage.block import BlockRange, HeadLengthFunction, decode_block, pack_block
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, write_all
 from kingbus.storage.record import BODY_BYTES_MAX, RecordKind, pack_header
 from kingbus.storage.segment import SegmentHeader, SegmentIndex, pack_footer
 
-__all__ = ["BLOCK_BYTES", "PackedWriter"]
+__all__ = ["TARGET_BLOCK_BYTES", "PackedWriter"]
 
-BLOCK_BYTES: Final = 256 << 10
+TARGET_BLOCK_BYTES: Final = 256 << 10
 """The target amount of entry data in one block. Larger blocks hardly compress better, and reading
 one entry means reading its whole block.
 """
 BLOCK_ENTRIES_MAX: Final = 1024
-SYNC_BYTES: Final = 2 << 20
+FSYNC_INTERVAL_BYTES: Final = 2 << 20
 """The packed file is synced after this many bytes, so that a commit's sync never waits behind more
 data.
 """
@@ -49,8 +49,8 @@ class PackedWriter:
         *,
         keys: Keyring,
         level: int,
-        head_bytes: HeadBytes,
-        block_bytes: int = BLOCK_BYTES,
+        head_bytes: HeadLengthFunction,
+        block_bytes: int = TARGET_BLOCK_BYTES,
     ) -> None:
         assert header.packed
         self._files = files
@@ -79,7 +79,7 @@ class PackedWriter:
                 or entry.type is not waiting[0].type
                 or len(waiting) >= BLOCK_ENTRIES_MAX
             ):
-                self._flush()
+                self._write_pending_entries()
                 self._waiting_bytes = len(entry.data)
             waiting.append(entry)
 
@@ -87,17 +87,17 @@ class PackedWriter:
         """Append a block of Raft log entries without encoding it again. The block must come from a
         file with the same segment header.
         """
-        self._flush()
+        self._write_pending_entries()
         self._put(place, body, flags)
 
     def finish(self) -> None:
         """Write the last block and the segment's index, and sync the file."""
-        self._flush()
+        self._write_pending_entries()
         footer = pack_footer(self.index, self.size, self._previous)
         self.size = write_all(self._files, self._fd, [footer], self.size)
         self._files.fsync(self._fd)
 
-    def _flush(self) -> None:
+    def _write_pending_entries(self) -> None:
         entries, cipher = self._waiting, self._cipher
         if not entries:
             return
@@ -108,7 +108,7 @@ class PackedWriter:
         # Decode the block again before writing it. It will be the only copy of these entries on
         # this disk, and its checksum would not reveal a fault in encoding.
         try:
-            block = open_block(body, flags, cipher, place)
+            block = decode_block(body, flags, cipher, place)
             found = list(block.data(place.first, place.first + place.count))
         except ValueError:
             found = []
@@ -131,6 +131,6 @@ class PackedWriter:
         )
         self.index.add_block(place.first, place.count, place.term, self.size)
         self.size = write_all(self._files, self._fd, [head, body], self.size)
-        if self.size - self._synced >= SYNC_BYTES:
+        if self.size - self._synced >= FSYNC_INTERVAL_BYTES:
             self._files.fdatasync(self._fd)
             self._synced = self.size

@@ -11,16 +11,21 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.raft.storage import CompactedError, UnavailableError
-from kingbus.storage.block import HeadBytes
+from kingbus.storage.block import HeadLengthFunction
 from kingbus.storage.errors import StorageError
-from kingbus.storage.files import is_no_room
+from kingbus.storage.files import is_out_of_disk_space
 from kingbus.storage.log import LogStore
-from kingbus.storage.packed_writer import BLOCK_BYTES, PackedWriter
-from kingbus.storage.segment import NEXT_NAME, PACKING_NAME, Segment, SegmentHeader
+from kingbus.storage.packed_writer import TARGET_BLOCK_BYTES, PackedWriter
+from kingbus.storage.segment import (
+    PACKING_TEMP_FILE,
+    PREALLOCATED_SEGMENT_FILE,
+    Segment,
+    SegmentHeader,
+)
 
 __all__ = ["Packing"]
 
-ENTRY_BYTES_MAX: Final = 4 << 10
+PACKABLE_ENTRY_BYTES_MAX: Final = 4 << 10
 """A segment is packed only if its entries average at most this size. Packing saves about 280 bytes
 per entry, which is less than a sixteenth of larger entries, and those are better sent with
 `sendfile`.
@@ -54,11 +59,15 @@ class Packing:
     """
 
     def __init__(
-        self, store: LogStore, head_bytes: HeadBytes, *, block_bytes: int = BLOCK_BYTES
+        self,
+        store: LogStore,
+        head_bytes: HeadLengthFunction,
+        *,
+        block_bytes: int = TARGET_BLOCK_BYTES,
     ) -> None:
         self._store = store
         self._files = store.files
-        self._path = store.directory / PACKING_NAME
+        self._path = store.directory / PACKING_TEMP_FILE
         self._head_bytes = head_bytes
         self._block_bytes = block_bytes
         self._fd: int | None = None
@@ -83,14 +92,16 @@ class Packing:
             return False
         segment, stop = found
         try:
-            return self._advance(self._copy) if self._copy else self._begin(segment, stop)
+            return (
+                self._advance(self._copy) if self._copy else self._begin_packed_copy(segment, stop)
+            )
         # Give up on this segment, because it was purged or replaced by a snapshot meanwhile.
         except (CompactedError, UnavailableError):
             self.discard()
             return True
         except OSError as error:
             self.discard()
-            if is_no_room(error):
+            if is_out_of_disk_space(error):
                 return False
             self._refused.add(segment.sequence)
             raise StorageError(f"cannot pack {segment.path}: {error}") from error
@@ -107,7 +118,7 @@ class Packing:
             with suppress(OSError):  # The next start removes a leftover file.
                 self._files.unlink(self._path)
             with suppress(OSError):
-                self._files.close_removed(fd)
+                self._files.close_deleted_file(fd)
         self._store.packing_bytes = 0
 
     def _next(self, applied: int) -> tuple[Segment, int] | None:
@@ -117,7 +128,7 @@ class Packing:
         cache.
         """
         store = self._store
-        limit = COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else ENTRY_BYTES_MAX
+        limit = COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else PACKABLE_ENTRY_BYTES_MAX
         last = min(applied, store.initial_state()[0].commit)
         first = store.first_index()
         for segment, stop in reversed(store.closed_segments()):
@@ -137,14 +148,18 @@ class Packing:
         spare, segment = store.spare_bytes, store.segment_bytes
         if store.preallocates or spare > 2 * segment:
             return spare
-        return spare if NEXT_NAME in self._files.names(store.directory) else spare + segment
+        return (
+            spare
+            if PREALLOCATED_SEGMENT_FILE in self._files.names(store.directory)
+            else spare + segment
+        )
 
     def _has_disk_for(self, size: int) -> bool:
         store = self._store
         spare = store.segment_bytes + store.segment_bytes // SPARE_SEGMENT_DIVISOR
         return not store.is_out_of_room and self._files.free_bytes(store.directory) >= spare + size
 
-    def _begin(self, segment: Segment, stop: int) -> bool:
+    def _begin_packed_copy(self, segment: Segment, stop: int) -> bool:
         store, files = self._store, self._files
         if self._spare_bytes() < 2 * self._block_bytes or not self._has_disk_for(
             segment.file_bytes

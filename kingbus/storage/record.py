@@ -30,8 +30,8 @@ __all__ = [
     "BODY_BYTES_MAX",
     "CRC_BYTES",
     "ENTRY_TYPES",
-    "HEADER",
     "HEADER_BYTES",
+    "RECORD_HEADER_STRUCT",
     "LogStart",
     "RecordKind",
     "SyncedMark",
@@ -44,11 +44,11 @@ __all__ = [
     "snapshot_to_pb",
 ]
 
-HEADER = struct.Struct("<IIIIBBHQQ")
-HEADER_BYTES = HEADER.size
+RECORD_HEADER_STRUCT = struct.Struct("<IIIIBBHQQ")
+HEADER_BYTES = RECORD_HEADER_STRUCT.size
 CRC_BYTES = 4
-_CRC = struct.Struct("<I")
-_CHECKED = struct.Struct("<IIIBBHQQ")
+_CRC_STRUCT = struct.Struct("<I")
+_CHECKSUMMED_FIELDS_STRUCT = struct.Struct("<IIIBBHQQ")
 
 BODY_BYTES_MAX = 64 << 20
 """The maximum length of a record's body; a greater length means damage. An entry holds up to 16 MiB
@@ -84,9 +84,11 @@ def pack_header(
     flags: int = 0,
 ) -> tuple[bytes, int]:
     """Encode a record's header, and return it with its CRC, to which the next record is chained."""
-    checked = _CHECKED.pack(previous, body_crc, length, kind, entry_type, flags, index, term)
+    checked = _CHECKSUMMED_FIELDS_STRUCT.pack(
+        previous, body_crc, length, kind, entry_type, flags, index, term
+    )
     crc = crc32(checked)
-    return _CRC.pack(crc) + checked, crc
+    return _CRC_STRUCT.pack(crc) + checked, crc
 
 
 def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, int]:
@@ -103,15 +105,15 @@ def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, in
     return header + body, crc
 
 
-HARD_STATE_BODY = struct.Struct("<QQQ")
+HARD_STATE_STRUCT = struct.Struct("<QQQ")
 
 
 def pack_hard_state(state: HardState) -> bytes:
     """Encode a hard state as the body of a HARD_STATE record."""
-    return HARD_STATE_BODY.pack(state.term, state.vote, state.commit)
+    return HARD_STATE_STRUCT.pack(state.term, state.vote, state.commit)
 
 
-_LOG_START = struct.Struct("<QQQ")
+_LOG_START_STRUCT = struct.Struct("<QQQ")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +131,7 @@ class LogStart:
 
     def pack(self) -> bytes:
         """Encode the log start as the body of a LOG_START record."""
-        fixed = _LOG_START.pack(self.index, self.term, self.conf_index)
+        fixed = _LOG_START_STRUCT.pack(self.index, self.term, self.conf_index)
         return fixed + conf_state_to_pb(self.conf_state).SerializeToString(deterministic=True)
 
     @classmethod
@@ -137,14 +139,14 @@ class LogStart:
         """Decode a LOG_START record's body. Raises struct.error or protobuf's DecodeError if it is
         invalid.
         """
-        index, term, conf_index = _LOG_START.unpack_from(body)
-        message = raft_pb2.ConfState.FromString(body[_LOG_START.size :])
+        index, term, conf_index = _LOG_START_STRUCT.unpack_from(body)
+        message = raft_pb2.ConfState.FromString(body[_LOG_START_STRUCT.size :])
         return cls(
             index=index, term=term, conf_index=conf_index, conf_state=conf_state_from_pb(message)
         )
 
 
-MARK_BODY = struct.Struct("<16sQQ")
+SYNC_MARK_STRUCT = struct.Struct("<16sQQ")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -161,24 +163,28 @@ class SyncedMark:
 
     def pack(self) -> bytes:
         """Encode the mark as the body of a SYNCED record."""
-        return MARK_BODY.pack(self.segment_id, self.position, self.synced)
+        return SYNC_MARK_STRUCT.pack(self.segment_id, self.position, self.synced)
 
     @classmethod
     def unpack(cls, body: bytes) -> "SyncedMark":
         """Decode a SYNCED record's body. Raises struct.error if its length is wrong."""
-        segment_id, position, synced = MARK_BODY.unpack(body)
+        segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
         return cls(segment_id=segment_id, position=position, synced=synced)
 
 
-SYNCED_BYTES = HEADER_BYTES + MARK_BODY.size
-HARD_STATE_BYTES = HEADER_BYTES + HARD_STATE_BODY.size
+SYNC_MARK_RECORD_BYTES = HEADER_BYTES + SYNC_MARK_STRUCT.size
+HARD_STATE_BYTES = HEADER_BYTES + HARD_STATE_STRUCT.size
 
-_BEFORE = struct.Struct(f"<I{_CHECKED.size}s{MARK_BODY.size}sI{_CHECKED.size}s")
-_AFTER = struct.Struct(f"<I{_CHECKED.size}s{HARD_STATE_BODY.size}s")
+_ENTRY_PREFIX_STRUCT = struct.Struct(
+    f"<I{_CHECKSUMMED_FIELDS_STRUCT.size}s{SYNC_MARK_STRUCT.size}sI{_CHECKSUMMED_FIELDS_STRUCT.size}s"
+)
+_ENTRY_SUFFIX_STRUCT = struct.Struct(
+    f"<I{_CHECKSUMMED_FIELDS_STRUCT.size}s{HARD_STATE_STRUCT.size}s"
+)
 # These record kinds are kept as plain integers, because looking up a member of an enum is slow.
-ENTRY_KIND = int(RecordKind.ENTRY)
-STATE_KIND = int(RecordKind.HARD_STATE)
-MARK_KIND = int(RecordKind.SYNCED)
+ENTRY_RECORD_KIND = int(RecordKind.ENTRY)
+HARD_STATE_RECORD_KIND = int(RecordKind.HARD_STATE)
+SYNC_MARK_RECORD_KIND = int(RecordKind.SYNCED)
 
 
 def pack_entry_framing(
@@ -200,20 +206,24 @@ def pack_entry_framing(
     hard state, if any), and the last record's CRC. `pack_record` and `pack_header` give the same
     bytes, with twice as many calls.
     """
-    mark = MARK_BODY.pack(segment_id, position, synced)
-    of_mark = _CHECKED.pack(previous, crc32(mark), MARK_BODY.size, MARK_KIND, 0, 0, 0, 0)
+    mark = SYNC_MARK_STRUCT.pack(segment_id, position, synced)
+    of_mark = _CHECKSUMMED_FIELDS_STRUCT.pack(
+        previous, crc32(mark), SYNC_MARK_STRUCT.size, SYNC_MARK_RECORD_KIND, 0, 0, 0, 0
+    )
     mark_crc = crc32(of_mark)
-    of_entry = _CHECKED.pack(
-        mark_crc, body_crc, length, ENTRY_KIND, entry.type, flags, entry.index, entry.term
+    of_entry = _CHECKSUMMED_FIELDS_STRUCT.pack(
+        mark_crc, body_crc, length, ENTRY_RECORD_KIND, entry.type, flags, entry.index, entry.term
     )
     entry_crc = crc32(of_entry)
-    before = _BEFORE.pack(mark_crc, of_mark, mark, entry_crc, of_entry)
+    before = _ENTRY_PREFIX_STRUCT.pack(mark_crc, of_mark, mark, entry_crc, of_entry)
     if state is None:
         return before, b"", entry_crc
-    body = HARD_STATE_BODY.pack(state.term, state.vote, state.commit)
-    of_state = _CHECKED.pack(entry_crc, crc32(body), HARD_STATE_BODY.size, STATE_KIND, 0, 0, 0, 0)
+    body = HARD_STATE_STRUCT.pack(state.term, state.vote, state.commit)
+    of_state = _CHECKSUMMED_FIELDS_STRUCT.pack(
+        entry_crc, crc32(body), HARD_STATE_STRUCT.size, HARD_STATE_RECORD_KIND, 0, 0, 0, 0
+    )
     state_crc = crc32(of_state)
-    return before, _AFTER.pack(state_crc, of_state, body), state_crc
+    return before, _ENTRY_SUFFIX_STRUCT.pack(state_crc, of_state, body), state_crc
 
 
 def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:

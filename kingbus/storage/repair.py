@@ -16,13 +16,18 @@ from itertools import chain, product
 from pathlib import Path
 
 from kingbus.crc import crc32
-from kingbus.errors import REPLACE_MEMBER
+from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.raft.types import Entry, HardState
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import LENGTH_BYTES, Keyring
-from kingbus.storage.block import HeadBytes
+from kingbus.storage.block import HeadLengthFunction
 from kingbus.storage.block_reader import read_block
-from kingbus.storage.crash_scan import check_tail, find_last, find_log, synced_when_idle
+from kingbus.storage.crash_scan import (
+    check_tail,
+    find_log,
+    get_idle_synced_offset,
+    scan_last_segment,
+)
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
 from kingbus.storage.layout import LOCK_FILE
@@ -31,9 +36,9 @@ from kingbus.storage.record import (
     BODY_BYTES_MAX,
     CRC_BYTES,
     ENTRY_TYPES,
-    HEADER,
     HEADER_BYTES,
-    SYNCED_BYTES,
+    RECORD_HEADER_STRUCT,
+    SYNC_MARK_RECORD_BYTES,
     RecordKind,
     SyncedMark,
     pack_hard_state,
@@ -41,26 +46,26 @@ from kingbus.storage.record import (
     pack_record,
 )
 from kingbus.storage.repair_source import Fetch, RepairSource
-from kingbus.storage.replay import Replay, read_idle_mark
+from kingbus.storage.replay import SegmentScanner, read_idle_mark
 from kingbus.storage.segment import (
-    REPAIR_NAME,
-    SYNCED_NAME,
+    REPAIR_TEMP_FILE,
+    SYNC_MARK_FILE,
     Segment,
     SegmentHeader,
     SegmentIndex,
-    corrected_header,
     is_complete,
     pack_footer,
+    parse_segment_sequence,
     read_footer,
     read_header,
-    sequence_of,
+    try_correct_header,
 )
 
 __all__ = ["CannotRepairError", "RepairResult", "SegmentRepair", "repair_log"]
 
-FILLER_BYTES_MAX = 32 << 20
-FETCH_ENTRIES = 256
-COMMITS_TRIED_MAX = 1 << 12
+PADDING_RECORD_BYTES_MAX = 32 << 20
+ENTRIES_PER_FETCH = 256
+COMMIT_INDEX_GUESSES_MAX = 1 << 12
 """The maximum number of commit indexes that are tried to rebuild a damaged hard state. With more
 attempts, a wrong value could match the checksum by chance.
 """
@@ -69,7 +74,7 @@ attempts, a wrong value could match the checksum by chance.
 class CannotRepairError(CorruptRecordError):
     """Damage cannot be repaired, because no rebuilt record can be proven to equal the original."""
 
-    hint = f"check the disk, and try another member's copy; then {REPLACE_MEMBER}"
+    hint = f"check the disk, and try another member's copy; then {REPLACE_MEMBER_ADVICE}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +94,7 @@ def repair_log(
     *,
     files: FileSystem | None = None,
     keys: Keyring | None = None,
-    head_bytes: HeadBytes = len,
+    head_bytes: HeadLengthFunction = len,
 ) -> Iterator[RepairResult]:
     """Repair the log of a stopped node, and yield each repair once it is durable.
 
@@ -104,17 +109,17 @@ def repair_log(
     files = files or LocalFileSystem()
     lock = files.lock(directory / LOCK_FILE)
     try:
-        if REPAIR_NAME in files.names(directory):
-            files.unlink(directory / REPAIR_NAME)
+        if REPAIR_TEMP_FILE in files.names(directory):
+            files.unlink(directory / REPAIR_TEMP_FILE)
         yield from _repair_headers(files, directory)
         # Repair the last segment first, because its records say where the log begins.
-        yield from _repair_last(files, directory, source)
+        yield from _repair_last_segment(files, directory, source)
         found = find_log(files, directory)
         if found is None:
             raise StorageError(f"{directory} holds no log")
         source = replace(source, start=found.replay.log_start)
         for segment, after in zip(found.segments, found.segments[1:], strict=False):
-            if done := _repair_closed(files, segment, after.header, source):
+            if done := _repair_closed_segment(files, segment, after.header, source):
                 yield done
     except OSError as error:
         raise StorageError(f"cannot repair the log in {directory}: {error}") from error
@@ -127,12 +132,14 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
 
     No peer has a segment's header, but its checksum identifies one changed byte.
     """
-    for path in (directory / name for name in files.names(directory) if sequence_of(name)):
+    for path in (
+        directory / name for name in files.names(directory) if parse_segment_sequence(name)
+    ):
         fd = files.open(path, write=True)
         try:
             read_header(files, fd, path)
         except StorageError:
-            if header := corrected_header(files, fd):
+            if header := try_correct_header(files, fd):
                 _write_durably(files, fd, header, 0)
                 yield RepairResult(path=path, what="its header was restored")
         finally:
@@ -142,7 +149,7 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
 # Closed segments
 
 
-def _repair_closed(
+def _repair_closed_segment(
     files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairSource
 ) -> RepairResult | None:
     fd = files.open(segment.path, write=True)
@@ -175,7 +182,7 @@ class SegmentRepair:
         self._segment = segment
         self._after = after
         self._source = source
-        self._replay = Replay(files, fd, segment.path, segment.header)
+        self._replay = SegmentScanner(files, fd, segment.path, segment.header)
         self._footer = footer = read_footer(files, fd)
         self._index = (
             footer[0] if footer and is_complete(segment.header, *footer, after) else segment.index
@@ -202,8 +209,8 @@ class SegmentRepair:
             self.fault = CorruptRecordError(
                 segment.path, replay.end, replay.fault or "it is truncated"
             )
-            lost = _LostRecord(files, fd, segment, replay, self._source)
-            if (found := lost.in_closed(self._next_entries)) is None:
+            lost = _DamagedRecordRebuilder(files, fd, segment, replay, self._source)
+            if (found := lost.rebuild_in_closed_segment(self._fetch_damaged_entries)) is None:
                 return False
             what, record, taken = found
             _write_durably(files, fd, record, replay.end)
@@ -215,7 +222,7 @@ class SegmentRepair:
             self._record_repair("the index at its end was written again")
         return True
 
-    def _next_entries(self) -> list[Entry]:
+    def _fetch_damaged_entries(self) -> list[Entry]:
         """Fetch from the peer the entries that the damaged record should hold.
 
         The list is empty if the next segment has replaced those entries, or if a block's range is
@@ -236,7 +243,7 @@ class SegmentRepair:
         """Write and sync a repaired copy of the segment, and call `install` to rename it into
         place.
         """
-        files, path = self._files, self._segment.path.parent / REPAIR_NAME
+        files, path = self._files, self._segment.path.parent / REPAIR_TEMP_FILE
         fd = files.open(path, create=True)
         try:
             install(
@@ -305,12 +312,14 @@ class SegmentRepair:
             room = end - at - HEADER_BYTES - len(body)
             while entry.index == self._after.first_index - 1 and room >= HEADER_BYTES:
                 # Pad with a dummy entry that the real entry then replaces, as after an election.
-                size = room if room <= FILLER_BYTES_MAX else FILLER_BYTES_MAX // 2
+                size = room if room <= PADDING_RECORD_BYTES_MAX else PADDING_RECORD_BYTES_MAX // 2
                 put(Entry(entry.term, entry.index), bytes(size - HEADER_BYTES), 0)
                 room -= size
             put(entry, body, flags)
         if at != end:
-            raise self._refusal(f"the rebuilt segment ends at byte {at}, not at byte {end}")
+            raise self._make_cannot_repair_error(
+                f"the rebuilt segment ends at byte {at}, not at byte {end}"
+            )
         self._check_terms(index)
         _write_footer(files, fd, index, end, previous)
         return index
@@ -343,15 +352,15 @@ class SegmentRepair:
             yield Entry(self._index.term(lo) if self._index else start.term, lo)
             lo += 1
         while lo < hi:
-            entries = self._source.fetch(lo, min(hi, lo + FETCH_ENTRIES))[: hi - lo]
+            entries = self._source.fetch(lo, min(hi, lo + ENTRIES_PER_FETCH))[: hi - lo]
             if not entries or any(each.index != at for at, each in enumerate(entries, lo)):
-                raise self._refusal(f"the peer did not send entry {lo}")
+                raise self._make_cannot_repair_error(f"the peer did not send entry {lo}")
             yield from map(self._check_entry_term, entries)
             lo += len(entries)
 
     def _check_entry_term(self, entry: Entry) -> Entry:
         if self._index is not None and entry.term != self._index.term(entry.index):
-            raise self._refusal(
+            raise self._make_cannot_repair_error(
                 f"entry {entry.index} has term {entry.term} at the peer, but had term"
                 f" {self._index.term(entry.index)} here"
             )
@@ -360,9 +369,11 @@ class SegmentRepair:
     def _check_terms(self, index: SegmentIndex) -> None:
         terms = [self._segment.header.previous_term, *index.terms]
         if terms != sorted(terms) or terms[-1] != self._after.previous_term:
-            raise self._refusal("the peer has another log: its terms do not fit this segment")
+            raise self._make_cannot_repair_error(
+                "the peer has another log: its terms do not fit this segment"
+            )
 
-    def _refusal(self, what: str) -> CannotRepairError:
+    def _make_cannot_repair_error(self, what: str) -> CannotRepairError:
         return CannotRepairError(self._segment.path, self._replay.end, what)
 
 
@@ -424,10 +435,12 @@ def _intact_entries(
         at = begin
         while at + HEADER_BYTES <= end:
             header = files.pread(fd, HEADER_BYTES, at)
-            if not _kind_of(header):
+            if not _read_record_kind(header):
                 # Skip past the damaged header to the next offset that the segment's index records.
                 break
-            _, _, body_crc, length, kind, entry_type, flags, found, term = HEADER.unpack(header)
+            _, _, body_crc, length, kind, entry_type, flags, found, term = (
+                RECORD_HEADER_STRUCT.unpack(header)
+            )
             if length > BODY_BYTES_MAX or kind == RecordKind.INDEX:
                 break
             if (
@@ -445,11 +458,11 @@ def _intact_entries(
 # The last segment
 
 
-def _repair_last(
+def _repair_last_segment(
     files: FileSystem, directory: Path, source: RepairSource
 ) -> Iterator[RepairResult]:
     while True:
-        found = find_last(files, directory)
+        found = scan_last_segment(files, directory)
         if found is None:
             raise StorageError(f"{directory} holds no log")
         segment, replay = found
@@ -459,25 +472,32 @@ def _repair_last(
                 check_tail(files, fd, segment, replay)
                 return
             except CorruptRecordError:
-                idle = read_idle_mark(files, directory / SYNCED_NAME)
+                idle = read_idle_mark(files, directory / SYNC_MARK_FILE)
                 if idle is not None and idle.position > segment.sequence:
                     # Give up, because a later segment file existed and is missing, which no repair
                     # of this file can mend.
                     raise
-            what, record, taken = _LostRecord(files, fd, segment, replay, source).in_last()
+            what, record, taken = _DamagedRecordRebuilder(
+                files, fd, segment, replay, source
+            ).rebuild_in_last_segment()
             _write_durably(files, fd, record, replay.end)
         finally:
             files.close(fd)
         yield RepairResult(path=segment.path, what=f"{what} at byte {replay.end}", entries=taken)
 
 
-class _LostRecord:
+class _DamagedRecordRebuilder:
     """Rebuilds the damaged record after the last valid record, by trying candidates against the
     checksums.
     """
 
     def __init__(
-        self, files: FileSystem, fd: int, segment: Segment, replay: Replay, source: RepairSource
+        self,
+        files: FileSystem,
+        fd: int,
+        segment: Segment,
+        replay: SegmentScanner,
+        source: RepairSource,
     ) -> None:
         self._files = files
         self._fd = fd
@@ -487,7 +507,7 @@ class _LostRecord:
         self._at = replay.end
         self._previous = replay.previous
 
-    def in_last(self) -> tuple[str, bytes, int]:
+    def rebuild_in_last_segment(self) -> tuple[str, bytes, int]:
         """Rebuild a record of the last segment, or raise CannotRepairError.
 
         Returns the record's kind and bytes, and how many entries came from the peer.
@@ -504,11 +524,13 @@ class _LostRecord:
             self._segment.path, self._at, f"{fault}; the original data cannot be proven"
         )
 
-    def in_closed(self, entries: Callable[[], list[Entry]]) -> tuple[str, bytes, int] | None:
+    def rebuild_in_closed_segment(
+        self, entries: Callable[[], list[Entry]]
+    ) -> tuple[str, bytes, int] | None:
         """Rebuild a record of a closed segment, or return None if no candidate can be proven.
 
         `entries` returns the entries that the record may hold. The result is like that of
-        `in_last`.
+        `rebuild_in_last_segment`.
         """
         own = (
             ()
@@ -539,7 +561,7 @@ class _LostRecord:
         end = self._at + len(record)
         header = self._files.pread(self._fd, HEADER_BYTES, end)
         if len(header) == HEADER_BYTES:
-            found_crc, previous, *_ = HEADER.unpack(header)
+            found_crc, previous, *_ = RECORD_HEADER_STRUCT.unpack(header)
             if crc32(header[CRC_BYTES:]) == found_crc and previous == crc:
                 return True
             if crc32(header[CRC_BYTES:]) == found_crc and found_crc:
@@ -549,19 +571,19 @@ class _LostRecord:
         own = self._files.pread(self._fd, HEADER_BYTES, self._at)
         if len(own) == HEADER_BYTES and own == record[:HEADER_BYTES]:
             return True
-        return _ends_here(self._files, self._segment, end)
+        return _idle_mark_ends_at(self._files, self._segment, end)
 
     def _sync_mark_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
-        idle = _ends_here(self._files, self._segment, self._at + SYNCED_BYTES)
+        idle = _idle_mark_ends_at(self._files, self._segment, self._at + SYNC_MARK_RECORD_BYTES)
         # Search the whole segment for possible synced offsets only if the damaged record looks like
         # a sync mark, because the search is slow.
-        around = self._files.pread(self._fd, SYNCED_BYTES + HEADER_BYTES, self._at)
-        is_mark = _kind_of(around[:HEADER_BYTES]) == RecordKind.SYNCED or _kind_of(
-            around[SYNCED_BYTES:]
-        )
+        around = self._files.pread(self._fd, SYNC_MARK_RECORD_BYTES + HEADER_BYTES, self._at)
+        is_mark = _read_record_kind(
+            around[:HEADER_BYTES]
+        ) == RecordKind.SYNCED or _read_record_kind(around[SYNC_MARK_RECORD_BYTES:])
         begin = self._segment.header.size
         ends = (
-            _boundaries(self._files, self._fd, begin, self._at)
+            _list_record_boundaries(self._files, self._fd, begin, self._at)
             if is_mark and not idle
             else [self._at]
         )
@@ -575,7 +597,7 @@ class _LostRecord:
     def _hard_state_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
         known, index = self._replay.hard_state, self._replay.index
         terms = {known.term, max(known.term, index.last_term)}
-        stop = min(index.last_index, known.commit + COMMITS_TRIED_MAX) + 1
+        stop = min(index.last_index, known.commit + COMMIT_INDEX_GUESSES_MAX) + 1
         for term, vote, commit in product(terms, {known.vote, 0}, range(known.commit, stop)):
             body = pack_hard_state(HardState(term, vote, commit))
             record, crc = pack_record(RecordKind.HARD_STATE, body, self._previous)
@@ -594,7 +616,7 @@ class _LostRecord:
                 terms = range(self._replay.index.term(index), self._replay.index.term(index) + 1)
             for term in terms:
                 tried += 1
-                if tried > COMMITS_TRIED_MAX:
+                if tried > COMMIT_INDEX_GUESSES_MAX:
                     return
                 start = replace(known, index=index, term=term)
                 record, crc = pack_record(RecordKind.LOG_START, start.pack(), self._previous)
@@ -605,7 +627,9 @@ class _LostRecord:
         index.
         """
         files, directory = self._files, self._segment.path.parent
-        names = [name for name in files.names(directory) if sequence_of(name) is not None]
+        names = [
+            name for name in files.names(directory) if parse_segment_sequence(name) is not None
+        ]
         headers = []
         for name in names[:2]:
             fd = files.open(directory / name)
@@ -621,7 +645,7 @@ class _LostRecord:
         # uncommitted entries. The peer does not have the replaced entries.
         stop = self._replay.index.last_index + 2
         first = max(self._replay.hard_state.commit + 1, self._segment.first_index)
-        first = min(max(first, stop - FETCH_ENTRIES), stop - 1)
+        first = min(max(first, stop - ENTRIES_PER_FETCH), stop - 1)
         for number in range(stop - 1, first - 1, -1):
             for entry in self._source.fetch(number, number + 1):
                 if entry.index == number:
@@ -643,19 +667,22 @@ class _LostRecord:
             yield what, header + body, crc, len(entries)
 
 
-def _kind_of(header: bytes) -> int:
+def _read_record_kind(header: bytes) -> int:
     """Return the `RecordKind` in a record's header, or 0 if the header does not verify."""
-    if len(header) < HEADER_BYTES or crc32(header[CRC_BYTES:]) != HEADER.unpack(header)[0]:
+    if (
+        len(header) < HEADER_BYTES
+        or crc32(header[CRC_BYTES:]) != RECORD_HEADER_STRUCT.unpack(header)[0]
+    ):
         return 0
-    return int(HEADER.unpack(header)[4])
+    return int(RECORD_HEADER_STRUCT.unpack(header)[4])
 
 
-def _ends_here(files: FileSystem, segment: Segment, end: int) -> bool:
-    idle = read_idle_mark(files, segment.path.parent / SYNCED_NAME)
-    return synced_when_idle(segment, idle) == end
+def _idle_mark_ends_at(files: FileSystem, segment: Segment, end: int) -> bool:
+    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    return get_idle_synced_offset(segment, idle) == end
 
 
-def _boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:
+def _list_record_boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:
     """List the record boundaries from `begin` to `end`, newest first. A sync mark can only name
     these offsets.
     """
@@ -666,5 +693,5 @@ def _boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:
         header = files.pread(fd, HEADER_BYTES, at)
         if len(header) < HEADER_BYTES:
             break
-        at += HEADER_BYTES + HEADER.unpack(header)[3]
+        at += HEADER_BYTES + RECORD_HEADER_STRUCT.unpack(header)[3]
     return found[::-1]

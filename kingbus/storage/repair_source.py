@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.at_rest import AtRest, Keyring, Packer
-from kingbus.storage.block import HeadBytes, pack_block
+from kingbus.storage.at_rest import EntryEncoder, Keyring, LogEncodingSettings
+from kingbus.storage.block import HeadLengthFunction, pack_block
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 
@@ -14,7 +14,7 @@ Fetch = Callable[[int, int], Sequence[Entry]]
 KingbusErrors.
 """
 
-USUAL_LEVELS = (0, 1, 3, 9)
+COMMON_ZSTD_LEVELS = (0, 1, 3, 9)
 """The zstd levels that a repair tries besides the configured level, because a segment does not
 record its level.
 """
@@ -29,7 +29,7 @@ class RepairSource:
 
     fetch: Fetch
     keys: Keyring
-    head_bytes: HeadBytes
+    head_bytes: HeadLengthFunction
     level: int = 0
     start: LogStart = field(default_factory=LogStart)
 
@@ -47,13 +47,17 @@ class RepairSource:
             self.keys.require(header.key_id, segment.path)
             cipher = self.keys.cipher(header.key_id, header.segment_id)
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
-        for level in dict.fromkeys((self.level, *USUAL_LEVELS)) if header.transforms else (0,):
+        for level in (
+            dict.fromkeys((self.level, *COMMON_ZSTD_LEVELS)) if header.transforms else (0,)
+        ):
             if header.packed:
                 yield pack_block(entries, self.head_bytes, level=level, cipher=cipher, nonce=nonce)[
                     1:
                 ]
                 continue
-            packer = Packer(AtRest(level=level, key=key), self.keys, lambda _: nonce)
+            packer = EntryEncoder(
+                LogEncodingSettings(level=level, key=key), self.keys, lambda _: nonce
+            )
             is_command = one.type is EntryType.NORMAL and one.data
             if is_command and (packed := packer.pack(one.data, None)):
                 body, _ = packer.finish(

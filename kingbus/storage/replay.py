@@ -15,54 +15,54 @@ from google.protobuf.message import DecodeError
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, HardState, encoded_size
 from kingbus.storage.at_rest import (
-    FORMS,
+    KNOWN_ENCODING_FLAGS,
     LENGTH_BYTES,
     SEALED,
     Keyring,
-    data_length,
     decode_record_body,
+    read_original_length,
 )
-from kingbus.storage.block import Block, BlockRange, count_of, open_block
+from kingbus.storage.block import Block, BlockRange, decode_block, read_block_entry_count
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
     CRC_BYTES,
-    ENTRY_KIND,
+    ENTRY_RECORD_KIND,
     ENTRY_TYPES,
-    HARD_STATE_BODY,
-    HEADER,
+    HARD_STATE_RECORD_KIND,
+    HARD_STATE_STRUCT,
     HEADER_BYTES,
-    MARK_BODY,
-    MARK_KIND,
-    STATE_KIND,
-    SYNCED_BYTES,
+    RECORD_HEADER_STRUCT,
+    SYNC_MARK_RECORD_BYTES,
+    SYNC_MARK_RECORD_KIND,
+    SYNC_MARK_STRUCT,
     LogStart,
     RecordKind,
     SyncedMark,
 )
-from kingbus.storage.segment import Location, SegmentHeader, SegmentIndex
+from kingbus.storage.segment import EntryRunLocation, SegmentHeader, SegmentIndex
 
 __all__ = [
     "EntryReader",
-    "Replay",
-    "Tail",
+    "SegmentScanner",
+    "SegmentTail",
     "examine_tail",
     "read_idle_mark",
 ]
 
-SCAN_BYTES = 1 << 20
+SCAN_READ_BYTES = 1 << 20
 """The size of one read during a scan: large enough to be fast, and small compared with a node's
 memory.
 """
-READ_BYTES = 64 << 10
+ENTRY_READ_BYTES = 64 << 10
 """Raft log entries are read from a segment file in chunks of this size, which equals the distance
 between two offsets in the segment's sparse index.
 """
-_ZEROS = bytes(SCAN_BYTES + SYNCED_BYTES)
+_ZEROS = bytes(SCAN_READ_BYTES + SYNC_MARK_RECORD_BYTES)
 
 
-class Replay:
+class SegmentScanner:
     """Scans the records of one segment, up to the first record that does not verify.
 
     Call `run()`, or iterate over `steps()`. Afterwards `index`, `hard_state` and `log_start`
@@ -112,7 +112,7 @@ class Replay:
         """The newest hard state that the scan has found so far."""
         return HardState(*self._state)
 
-    def run(self) -> "Replay":
+    def run(self) -> "SegmentScanner":
         """Scan the whole segment, and return this object."""
         for _ in self.steps():
             pass
@@ -124,7 +124,7 @@ class Replay:
         """
         while not self._stopped:
             self._need = 0
-            block = self._files.pread(self._fd, SCAN_BYTES, self.end)
+            block = self._files.pread(self._fd, SCAN_READ_BYTES, self.end)
             self._take(block)
             if self._need > len(block):
                 # Read again with a larger size, because the next record does not fit into one
@@ -137,7 +137,7 @@ class Replay:
         """Let the scan continue at the record where it stopped, which has been restored."""
         self.fault, self._stopped, self._size = "", False, self._files.size(self._fd)
 
-    def _stop(self, fault: str) -> None:
+    def _stop_scan(self, fault: str) -> None:
         self.fault = fault
         self._stopped = True
 
@@ -149,7 +149,7 @@ class Replay:
         while not self._stopped:
             if limit - at < HEADER_BYTES:
                 if start + limit >= self._size:
-                    self._stop("" if not any(view[at:]) else "the file ends inside a record")
+                    self._stop_scan("" if not any(view[at:]) else "the file ends inside a record")
                 break
             (
                 crc,
@@ -161,30 +161,32 @@ class Replay:
                 flags,
                 index,
                 term,
-            ) = HEADER.unpack_from(view, at)
+            ) = RECORD_HEADER_STRUCT.unpack_from(view, at)
             header = block[at + CRC_BYTES : at + HEADER_BYTES]
             if crc32(header) != crc:
                 zeros = not crc and not any(header)
-                self._stop("" if zeros else "the record's header does not verify")
+                self._stop_scan("" if zeros else "the record's header does not verify")
                 break
             if previous != self.previous:
-                self._stop("an older record, which does not follow the previous one")
+                self._stop_scan("an older record, which does not follow the previous one")
                 break
             stop = at + HEADER_BYTES + length
             if length > BODY_BYTES_MAX or start + stop > self._size:
-                self._stop(f"a record with the invalid length {length}")
+                self._stop_scan(f"a record with the invalid length {length}")
                 break
             if stop > limit:
                 self._need = HEADER_BYTES + length
                 break
             body = view[at + HEADER_BYTES : stop]
             if crc32(body) != body_crc:
-                self._stop("the record's body does not verify")
+                self._stop_scan("the record's body does not verify")
                 break
             if is_packed and kind != RecordKind.INDEX:
-                if not self._scan_block_record(body, HEADER.unpack_from(view, at)[4:], start + at):
+                if not self._scan_block_record(
+                    body, RECORD_HEADER_STRUCT.unpack_from(view, at)[4:], start + at
+                ):
                     break
-            elif kind == ENTRY_KIND:
+            elif kind == ENTRY_RECORD_KIND:
                 if flags and not self._can_decode_entry(body, flags, index, term, entry_type):
                     break
                 if not self._scan_entry_record(index, term, entry_type, start + at):
@@ -202,7 +204,7 @@ class Replay:
         kind, entry_type, flags, first, term = described
         last, key_id, keys = self.index.last_index, self._header.key_id, self._keys
         try:
-            count = count_of(body)
+            count = read_block_entry_count(body)
             if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES):
                 raise ValueError(f"it is of kind {kind} and type {entry_type}")
             if first != last + 1 or term < self._last_term:
@@ -214,9 +216,9 @@ class Replay:
                 place = BlockRange(
                     first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type]
                 )
-                open_block(body, flags, cipher, place).data(first, first)
+                decode_block(body, flags, cipher, place).data(first, first)
         except ValueError as error:
-            self._stop(f"the block of entry {first}: {error}")
+            self._stop_scan(f"the block of entry {first}: {error}")
             return False
         self.index.add_block(first, count, term, offset)
         self._last_term = term
@@ -230,8 +232,8 @@ class Replay:
         allow.
         """
         key_id, cipher = self._header.key_id, None
-        if flags & ~FORMS or (flags & SEALED and not key_id):
-            self._stop(f"an entry in the unknown format {flags:#x}")
+        if flags & ~KNOWN_ENCODING_FLAGS or (flags & SEALED and not key_id):
+            self._stop_scan(f"an entry in the unknown format {flags:#x}")
             return False
         if self._keys is None:
             return True
@@ -243,7 +245,7 @@ class Replay:
         try:
             decode_record_body(body, flags, cipher, index=index, term=term, entry_type=entry_type)
         except ValueError as error:
-            self._stop(f"entry {index}: {error}")
+            self._stop_scan(f"entry {index}: {error}")
             return False
         return True
 
@@ -255,12 +257,12 @@ class Replay:
         else:
             before = self._last_term
         if not self._header.first_index <= index <= last + 1 or term < before:
-            self._stop(
+            self._stop_scan(
                 f"entry {index} of term {term} cannot follow entry {last} of term {self._last_term}"
             )
             return False
         if entry_type >= len(ENTRY_TYPES):
-            self._stop(f"an entry of unknown type {entry_type}")
+            self._stop_scan(f"an entry of unknown type {entry_type}")
             return False
         self.index.add(index, term, offset)
         self._last_term = term
@@ -271,38 +273,38 @@ class Replay:
         try:
             # Sync marks and hard states may accompany every entry, so no objects are created for
             # them.
-            if kind == MARK_KIND:
-                segment_id, position, synced = MARK_BODY.unpack(body)
+            if kind == SYNC_MARK_RECORD_KIND:
+                segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
-                    self._stop("a sync mark of another segment or offset")
+                    self._stop_scan("a sync mark of another segment or offset")
                     return False
                 self.synced = max(self.synced, synced)
-            elif kind == STATE_KIND:
-                self._hard_state(HARD_STATE_BODY.unpack(body))
+            elif kind == HARD_STATE_RECORD_KIND:
+                self._accept_hard_state(HARD_STATE_STRUCT.unpack(body))
                 self.head_end = self.head_end or offset + HEADER_BYTES + len(body)
             elif kind == RecordKind.LOG_START:
                 self.log_start = LogStart.unpack(bytes(body))
             elif kind == RecordKind.INDEX:
                 SegmentIndex.decode(bytes(body))
                 self.closed = True
-                self._stop("")
+                self._stop_scan("")
                 return False
             else:
-                self._stop(f"a record of unknown kind {kind}")
+                self._stop_scan(f"a record of unknown kind {kind}")
                 return False
         except (struct.error, DecodeError, ValueError) as error:
-            self._stop(f"an invalid record of kind {kind}: {error}")
+            self._stop_scan(f"an invalid record of kind {kind}: {error}")
             return False
         return True
 
-    def _hard_state(self, state: tuple[int, int, int]) -> None:
+    def _accept_hard_state(self, state: tuple[int, int, int]) -> None:
         if state[0] < self._state[0]:
             raise ValueError(f"term {state[0]} after {self._state[0]}")
         self._state = state
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tail:
+class SegmentTail:
     """Describes the bytes after the last valid record of the active segment.
 
     `synced` is the highest durable offset that a sync mark among them names, or 0. `bytes` is their
@@ -313,16 +315,16 @@ class Tail:
     bytes: int
 
 
-def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) -> Tail:
+def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) -> SegmentTail:
     """Search the segment after `end` for sync marks and nonzero bytes, skipping preallocated
     space.
     """
     size = files.size(fd)
     synced = reach = 0
-    position = files.next_data(fd, end)
+    position = files.find_next_data_offset(fd, end)
     while position is not None and position < size:
         position = max(position, end)
-        block = files.pread(fd, SCAN_BYTES + SYNCED_BYTES, position)
+        block = files.pread(fd, SCAN_READ_BYTES + SYNC_MARK_RECORD_BYTES, position)
         # Test for an all-zero chunk first, because `rstrip` alone would take seconds for a whole
         # segment.
         is_empty = _ZEROS.startswith(block)
@@ -330,7 +332,7 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
             reach = position + len(block.rstrip(b"\0")) - end
         at = -1 if is_empty else block.find(header.segment_id)
         while at >= 0:
-            mark = _mark_at(block, at - HEADER_BYTES, position, header)
+            mark = _parse_sync_mark_at(block, at - HEADER_BYTES, position, header)
             if mark is not None:
                 synced = max(synced, mark.synced)
             at = block.find(header.segment_id, at + 1)
@@ -338,8 +340,8 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
             break
         # Let consecutive chunks overlap, so that a sync mark that lies across their boundary is
         # found.
-        position = files.next_data(fd, position + SCAN_BYTES)
-    return Tail(synced=synced, bytes=reach)
+        position = files.find_next_data_offset(fd, position + SCAN_READ_BYTES)
+    return SegmentTail(synced=synced, bytes=reach)
 
 
 def read_idle_mark(files: FileSystem, path: Path) -> SyncedMark | None:
@@ -353,22 +355,24 @@ def read_idle_mark(files: FileSystem, path: Path) -> SyncedMark | None:
     except FileNotFoundError:
         return None
     try:
-        return _parse_mark(files.pread(fd, SYNCED_BYTES, 0))
+        return _parse_sync_mark(files.pread(fd, SYNC_MARK_RECORD_BYTES, 0))
     finally:
         files.close(fd)
 
 
-def _mark_at(block: bytes, at: int, position: int, header: SegmentHeader) -> SyncedMark | None:
-    mark = _parse_mark(block[max(at, 0) : max(at + SYNCED_BYTES, 0)])
+def _parse_sync_mark_at(
+    block: bytes, at: int, position: int, header: SegmentHeader
+) -> SyncedMark | None:
+    mark = _parse_sync_mark(block[max(at, 0) : max(at + SYNC_MARK_RECORD_BYTES, 0)])
     if mark is None or (mark.segment_id, mark.position) != (header.segment_id, position + at):
         return None
     return mark
 
 
-def _parse_mark(record: bytes) -> SyncedMark | None:
-    if len(record) != SYNCED_BYTES:
+def _parse_sync_mark(record: bytes) -> SyncedMark | None:
+    if len(record) != SYNC_MARK_RECORD_BYTES:
         return None
-    crc, _, body_crc, length, kind, *_ = HEADER.unpack_from(record)
+    crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
     body = record[HEADER_BYTES:]
     if (
         kind != RecordKind.SYNCED
@@ -400,7 +404,9 @@ class EntryReader:
         """
         self.full = False
 
-    def take_block(self, block: Block, path: Path, run: Location, *, lo: int, hi: int) -> None:
+    def collect_from_block(
+        self, block: Block, path: Path, run: EntryRunLocation, *, lo: int, hi: int
+    ) -> None:
         """Collect entries `lo` to `hi` - 1 from a decoded block, until the size limit is
         reached.
         """
@@ -419,22 +425,22 @@ class EntryReader:
             self.ends += (0,)
 
     def read_run(
-        self, fd: int, path: Path, header: SegmentHeader, run: Location, *, lo: int, hi: int
+        self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
         """Read entries `lo` to `hi` - 1 from a run of an unpacked segment, until the size limit is
         reached.
         """
         offset, at, expected = run.offset, 0, run.first
-        block = self._files.pread(fd, HEADER_BYTES if run.large else READ_BYTES, offset)
+        block = self._files.pread(fd, HEADER_BYTES if run.large else ENTRY_READ_BYTES, offset)
         while expected < hi:
             if len(block) - at < HEADER_BYTES:
                 offset += at
                 at = 0
-                block = self._files.pread(fd, READ_BYTES, offset)
+                block = self._files.pread(fd, ENTRY_READ_BYTES, offset)
                 if len(block) < HEADER_BYTES:
                     raise CorruptRecordError(path, offset, f"the file ends before entry {expected}")
-            crc, _, body_crc, length, kind, entry_type, flags, index, term = HEADER.unpack_from(
-                block, at
+            crc, _, body_crc, length, kind, entry_type, flags, index, term = (
+                RECORD_HEADER_STRUCT.unpack_from(block, at)
             )
             if crc32(block[at + CRC_BYTES : at + HEADER_BYTES]) != crc:
                 raise CorruptRecordError(path, offset + at, "the record's header does not verify")
@@ -477,7 +483,7 @@ class EntryReader:
         length_field = block[start : start + LENGTH_BYTES]
         if len(length_field) < LENGTH_BYTES:
             length_field = self._files.pread(fd, LENGTH_BYTES, offset + start)
-        return data_length(length_field.ljust(LENGTH_BYTES, b"\0"))
+        return read_original_length(length_field.ljust(LENGTH_BYTES, b"\0"))
 
     def _decode_entry(
         self,

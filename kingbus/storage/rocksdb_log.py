@@ -17,8 +17,8 @@ from kingbus.storage.errors import CorruptRecordError
 __all__ = ["check_rocksdb_logs"]
 
 _BLOCK_BYTES: Final = 32 << 10
-_HEADER = struct.Struct("<IHB")
-_KINDS_OF_REUSED_FILES: Final = frozenset({5, 6, 7, 8, 11})
+_RECORD_HEADER_STRUCT = struct.Struct("<IHB")
+_RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
 
 def check_rocksdb_logs(directory: Path) -> None:
@@ -27,15 +27,15 @@ def check_rocksdb_logs(directory: Path) -> None:
         with path.open("rb") as opened:
             begin = 0
             while block := opened.read(_BLOCK_BYTES):
-                _check(path, begin, block)
+                _check_log_block(path, begin, block)
                 begin += len(block)
 
 
-def _check(path: Path, begin: int, block: bytes) -> None:
+def _check_log_block(path: Path, begin: int, block: bytes) -> None:
     at = 0
-    while at + _HEADER.size <= len(block):
-        _, length, kind = _HEADER.unpack_from(block, at)
-        if kind in _KINDS_OF_REUSED_FILES:
+    while at + _RECORD_HEADER_STRUCT.size <= len(block):
+        _, length, kind = _RECORD_HEADER_STRUCT.unpack_from(block, at)
+        if kind in _RECYCLED_RECORD_TYPES:
             raise CorruptRecordError(
                 path, begin + at, f"a record of kind {kind}, which this database does not use"
             )
@@ -43,4 +43,4 @@ def _check(path: Path, begin: int, block: bytes) -> None:
             # Stop at a record type of zero, which is either unwritten space or damage that
             # RocksDB's checksum reveals.
             return
-        at += _HEADER.size + length
+        at += _RECORD_HEADER_STRUCT.size + length

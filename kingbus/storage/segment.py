@@ -28,68 +28,68 @@ from pathlib import Path
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError, NewerFormatError
 from kingbus.storage.files import FileSystem, ReplacedFile
-from kingbus.storage.record import HEADER, HEADER_BYTES, RecordKind, pack_record
+from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind, pack_record
 
 __all__ = [
+    "ENCODED_FORMAT_VERSION",
     "FORMAT_VERSION",
-    "NEXT_NAME",
-    "PACKED_VERSION",
-    "PACKING_NAME",
-    "REPAIR_NAME",
+    "PACKED_FORMAT_VERSION",
+    "PACKING_TEMP_FILE",
+    "PREALLOCATED_SEGMENT_FILE",
+    "REPAIR_TEMP_FILE",
     "SEGMENT_HEADER_BYTES",
-    "SYNCED_NAME",
-    "TRANSFORMED_VERSION",
-    "Location",
+    "SYNC_MARK_FILE",
+    "EntryRunLocation",
     "Segment",
     "SegmentHeader",
     "SegmentIndex",
-    "corrected_header",
     "is_complete",
     "pack_footer",
+    "parse_segment_sequence",
     "read_footer",
     "read_header",
     "segment_name",
-    "sequence_of",
+    "try_correct_header",
 ]
 
 FORMAT_VERSION = 1
-TRANSFORMED_VERSION = 2
+ENCODED_FORMAT_VERSION = 2
 """The format version of segments that may contain compressed or encrypted entries. An older program
 must refuse them, so that it does not mistake the stored bytes for data.
 """
-PACKED_VERSION = 3
+PACKED_FORMAT_VERSION = 3
 """The format version of packed segments, which consist of blocks of entries."""
-_COPIED = 0x100
+_COPIED_SEGMENT_FLAG = 0x100
 """This bit in the header's version field marks a segment file that was copied from another node.
 Such a header stores `chain_start` in place of its own length.
 """
-PACKING_NAME = "packing.segment"
+PACKING_TEMP_FILE = "packing.segment"
 """The name of the temporary file into which a Raft log segment is rewritten in compact (packed)
 form.
 """
-NEXT_NAME = "next.segment"
+PREALLOCATED_SEGMENT_FILE = "next.segment"
 """The preallocated file that becomes the next segment."""
-REPAIR_NAME = "repair.segment"
+REPAIR_TEMP_FILE = "repair.segment"
 """The name of the temporary file into which a repair rewrites a damaged Raft log segment."""
-SYNCED_NAME = "synced"
+SYNC_MARK_FILE = "synced"
 """The name of the file that records how much of the Raft log was durable when the log was last
 idle; see `Appender.note_idle`.
 """
 
 POINT_BYTES = 64 << 10
-POINT_ENTRIES = 128
+INDEX_POINT_SPACING_ENTRIES = 128
 
 _MAGIC = b"KINGBSEG"
-_HEADER = struct.Struct("<8sIIQQQQQQQ16s")
-_CRC = struct.Struct("<I")
-SEGMENT_HEADER_BYTES = _HEADER.size + _CRC.size
+_SEGMENT_HEADER_STRUCT = struct.Struct("<8sIIQQQQQQQ16s")
+_CRC_STRUCT = struct.Struct("<I")
+SEGMENT_HEADER_BYTES = _SEGMENT_HEADER_STRUCT.size + _CRC_STRUCT.size
 """The length in bytes of a segment file's header in format version 1."""
-_KEY_ID = struct.Struct("<8s")
-_TRANSFORMS = struct.Struct("<?3x")
+_KEY_ID_STRUCT = struct.Struct("<8s")
+_ENCODING_FLAG_STRUCT = struct.Struct("<?3x")
 _HEADER_BYTES = {
     FORMAT_VERSION: SEGMENT_HEADER_BYTES,
-    TRANSFORMED_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID.size,
-    PACKED_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID.size + _TRANSFORMS.size,
+    ENCODED_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size,
+    PACKED_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size + _ENCODING_FLAG_STRUCT.size,
 }
 
 
@@ -100,7 +100,7 @@ def segment_name(sequence: int, first_index: int) -> str:
     return f"{sequence:010d}-{first_index:020d}.segment"
 
 
-def sequence_of(name: str) -> int | None:
+def parse_segment_sequence(name: str) -> int | None:
     """Return the sequence number in a segment's file name, or None if the name is not a
     segment's.
     """
@@ -143,8 +143,8 @@ class SegmentHeader:
     def version(self) -> int:
         """The lowest format version that can describe the segment."""
         if self.packed:
-            return PACKED_VERSION
-        return TRANSFORMED_VERSION if self.transforms else FORMAT_VERSION
+            return PACKED_FORMAT_VERSION
+        return ENCODED_FORMAT_VERSION if self.transforms else FORMAT_VERSION
 
     @property
     def size(self) -> int:
@@ -154,9 +154,9 @@ class SegmentHeader:
     def pack(self) -> tuple[bytes, int]:
         """Encode the header, and return it with the checksum that starts the chain of records."""
         start = self.chain_start
-        fixed = _HEADER.pack(
+        fixed = _SEGMENT_HEADER_STRUCT.pack(
             _MAGIC,
-            self.version if start is None else self.version | _COPIED,
+            self.version if start is None else self.version | _COPIED_SEGMENT_FLAG,
             self.size if start is None else start,
             self.cluster_id,
             self.member_id,
@@ -168,11 +168,11 @@ class SegmentHeader:
             self.segment_id,
         )
         if self.transforms or self.packed:
-            fixed += _KEY_ID.pack(bytes.fromhex(self.key_id))
+            fixed += _KEY_ID_STRUCT.pack(bytes.fromhex(self.key_id))
         if self.packed:
-            fixed += _TRANSFORMS.pack(self.transforms)
+            fixed += _ENCODING_FLAG_STRUCT.pack(self.transforms)
         crc = crc32(fixed)
-        return fixed + _CRC.pack(crc), crc if start is None else start
+        return fixed + _CRC_STRUCT.pack(crc), crc if start is None else start
 
     @property
     def crc(self) -> int:
@@ -186,7 +186,7 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     The header is synced before the file gets its name, so an invalid header is never a torn write
     and raises CorruptRecordError. A later format version raises NewerFormatError.
     """
-    data = files.pread(fd, _HEADER_BYTES[PACKED_VERSION], 0)
+    data = files.pread(fd, _HEADER_BYTES[PACKED_FORMAT_VERSION], 0)
     if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _MAGIC:
         raise CorruptRecordError(path, 0, "this is not a segment of a kingbus log")
     (
@@ -201,19 +201,28 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         previous_term,
         previous_end,
         segment_id,
-    ) = _HEADER.unpack_from(data)
-    is_copied, version = version & _COPIED, version & ~_COPIED
-    if version > PACKED_VERSION:
+    ) = _SEGMENT_HEADER_STRUCT.unpack_from(data)
+    is_copied, version = version & _COPIED_SEGMENT_FLAG, version & ~_COPIED_SEGMENT_FLAG
+    if version > PACKED_FORMAT_VERSION:
         raise NewerFormatError(
-            f"{path} has format {version}; this version knows up to {PACKED_VERSION}"
+            f"{path} has format {version}; this version knows up to {PACKED_FORMAT_VERSION}"
         )
-    summed = _HEADER_BYTES.get(version, SEGMENT_HEADER_BYTES) - _CRC.size
-    if len(data) < summed + _CRC.size or crc32(data[:summed]) != _CRC.unpack_from(data, summed)[0]:
+    summed = _HEADER_BYTES.get(version, SEGMENT_HEADER_BYTES) - _CRC_STRUCT.size
+    if (
+        len(data) < summed + _CRC_STRUCT.size
+        or crc32(data[:summed]) != _CRC_STRUCT.unpack_from(data, summed)[0]
+    ):
         raise CorruptRecordError(path, 0, "the segment's header does not verify")
-    key_id: bytes = _KEY_ID.unpack_from(data, _HEADER.size)[0] if version > FORMAT_VERSION else b""
-    transforms, packed = version == TRANSFORMED_VERSION, version == PACKED_VERSION
+    key_id: bytes = (
+        _KEY_ID_STRUCT.unpack_from(data, _SEGMENT_HEADER_STRUCT.size)[0]
+        if version > FORMAT_VERSION
+        else b""
+    )
+    transforms, packed = version == ENCODED_FORMAT_VERSION, version == PACKED_FORMAT_VERSION
     if packed:
-        (transforms,) = _TRANSFORMS.unpack_from(data, _HEADER.size + _KEY_ID.size)
+        (transforms,) = _ENCODING_FLAG_STRUCT.unpack_from(
+            data, _SEGMENT_HEADER_STRUCT.size + _KEY_ID_STRUCT.size
+        )
     header = SegmentHeader(
         sequence=sequence,
         first_index=first_index,
@@ -235,20 +244,20 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     return header
 
 
-def corrected_header(files: FileSystem, fd: int) -> bytes | None:
+def try_correct_header(files: FileSystem, fd: int) -> bytes | None:
     """Try to correct one damaged byte in a segment's header. Returns the valid header, or None."""
     for size in set(_HEADER_BYTES.values()):
         found = files.pread(fd, size, 0).ljust(size)
         for at, value in product(range(size), range(256)):
             data = found[:at] + bytes([value]) + found[at + 1 :]
-            if _CRC.pack(crc32(data[: -_CRC.size])) == data[-_CRC.size :]:
-                version = _HEADER.unpack_from(data)[1] & ~_COPIED
+            if _CRC_STRUCT.pack(crc32(data[: -_CRC_STRUCT.size])) == data[-_CRC_STRUCT.size :]:
+                version = _SEGMENT_HEADER_STRUCT.unpack_from(data)[1] & ~_COPIED_SEGMENT_FLAG
                 return data if data != found and _HEADER_BYTES.get(version) == size else None
     return None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Location:
+class EntryRunLocation:
     """A run of consecutive entries in a segment: entry `first` is at `offset`, and the run ends
     before `stop`.
 
@@ -327,12 +336,12 @@ class SegmentIndex:
         assert replaces or index == self.last_index + 1, (index, self.last_index)
         assert index >= self.first_index, (index, self.first_index)
         if replaces:
-            self._cut_from(index)
+            self._drop_points_from(index)
             self.cut = index if self.cut is None else min(self.cut, index)
         if (
             replaces
             or offset - self._last_point_offset >= POINT_BYTES
-            or self._since_point >= POINT_ENTRIES
+            or self._since_point >= INDEX_POINT_SPACING_ENTRIES
         ):
             self.points.append(index)
             self.offsets.append(offset)
@@ -350,7 +359,7 @@ class SegmentIndex:
         assert first == self.last_index + 1, (first, self.last_index)
         # Force the sparse index to record this block's offset, because every block must be found
         # directly.
-        self._since_point = POINT_ENTRIES
+        self._since_point = INDEX_POINT_SPACING_ENTRIES
         self.add(first, term, offset)
         self.last_index += count - 1
 
@@ -359,7 +368,7 @@ class SegmentIndex:
         collected in an index from `tail`.
         """
         if tail.cut is not None:
-            self._cut_from(tail.cut)
+            self._drop_points_from(tail.cut)
         self.points.extend(tail.points)
         self.offsets.extend(tail.offsets)
         self.term_starts.extend(tail.term_starts)
@@ -381,12 +390,12 @@ class SegmentIndex:
             # just before that offset.
             if point not in self.term_starts:
                 other = self.copy()
-                other._cut_from(point)  # noqa: SLF001 - same class
+                other._drop_points_from(point)  # noqa: SLF001 - same class
                 other.last_index, other.last_term = point - 1, other.terms[-1]
                 return other, self.offsets[at]
         return None
 
-    def _cut_from(self, index: int) -> None:
+    def _drop_points_from(self, index: int) -> None:
         while self.points and self.points[-1] >= index:
             self.points.pop()
             self.offsets.pop()
@@ -402,7 +411,7 @@ class SegmentIndex:
         assert at >= 0, index
         return self.terms[at]
 
-    def locate(self, index: int) -> Location:
+    def locate(self, index: int) -> EntryRunLocation:
         """Look up in the sparse index the file offset and range of the consecutive entries that
         include Raft log entry `index`.
         """
@@ -411,14 +420,16 @@ class SegmentIndex:
         assert at >= 0, index
         first, offset = self.points[at], self.offsets[at]
         if at + 1 == len(self.points):
-            return Location(first=first, offset=offset, stop=self.last_index + 1, large=False)
+            return EntryRunLocation(
+                first=first, offset=offset, stop=self.last_index + 1, large=False
+            )
         stop = self.points[at + 1]
         large = stop == first + 1 and self.offsets[at + 1] - offset >= POINT_BYTES
-        return Location(first=first, offset=offset, stop=stop, large=large)
+        return EntryRunLocation(first=first, offset=offset, stop=stop, large=large)
 
     def encode(self) -> bytes:
         """Encode the index as the body of an INDEX record."""
-        counts = _COUNTS.pack(
+        counts = _INDEX_COUNTS_STRUCT.pack(
             self.first_index, self.last_index, len(self.points), len(self.term_starts)
         )
         arrays = (self.points, self.offsets, self.term_starts, self.terms)
@@ -427,13 +438,13 @@ class SegmentIndex:
     @classmethod
     def decode(cls, body: bytes) -> "SegmentIndex":
         """Decode the body of an INDEX record. Raises ValueError if its length is wrong."""
-        if len(body) < _COUNTS.size:
+        if len(body) < _INDEX_COUNTS_STRUCT.size:
             raise ValueError("too short")
-        first_index, last_index, points, terms = _COUNTS.unpack_from(body)
-        if len(body) != _COUNTS.size + 16 * (points + terms):
+        first_index, last_index, points, terms = _INDEX_COUNTS_STRUCT.unpack_from(body)
+        if len(body) != _INDEX_COUNTS_STRUCT.size + 16 * (points + terms):
             raise ValueError("wrong length")
         index = cls(first_index)
-        at = _COUNTS.size
+        at = _INDEX_COUNTS_STRUCT.size
         for name, count in (
             ("points", points),
             ("offsets", points),
@@ -455,7 +466,7 @@ class SegmentIndex:
     __hash__ = None  # type: ignore[assignment]  # it changes
 
 
-_COUNTS = struct.Struct("<QQQQ")
+_INDEX_COUNTS_STRUCT = struct.Struct("<QQQQ")
 
 
 def _to_little_endian(values: "array[int]") -> "array[int]":
@@ -503,7 +514,7 @@ def is_complete(header: SegmentHeader, index: SegmentIndex, end: int, after: Seg
     return end == after.previous_end
 
 
-_TRAILER = struct.Struct("<QI8s")
+_TRAILER_STRUCT = struct.Struct("<QI8s")
 _TRAILER_MAGIC = b"KINGBIDX"
 
 
@@ -513,7 +524,7 @@ def pack_footer(index: SegmentIndex, offset: int, previous: int) -> bytes:
     """
     record, _ = pack_record(RecordKind.INDEX, index.encode(), previous)
     place = offset.to_bytes(8, "little")
-    return record + _TRAILER.pack(offset, crc32(place), _TRAILER_MAGIC)
+    return record + _TRAILER_STRUCT.pack(offset, crc32(place), _TRAILER_MAGIC)
 
 
 def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
@@ -521,15 +532,17 @@ def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
     is invalid.
     """
     size = files.size(fd)
-    if size < SEGMENT_HEADER_BYTES + HEADER_BYTES + _TRAILER.size:
+    if size < SEGMENT_HEADER_BYTES + HEADER_BYTES + _TRAILER_STRUCT.size:
         return None
-    offset, crc, magic = _TRAILER.unpack(files.pread(fd, _TRAILER.size, size - _TRAILER.size))
+    offset, crc, magic = _TRAILER_STRUCT.unpack(
+        files.pread(fd, _TRAILER_STRUCT.size, size - _TRAILER_STRUCT.size)
+    )
     if magic != _TRAILER_MAGIC or crc32(offset.to_bytes(8, "little")) != crc:
         return None
-    record = files.pread(fd, size - _TRAILER.size - offset, offset)
+    record = files.pread(fd, size - _TRAILER_STRUCT.size - offset, offset)
     if len(record) < HEADER_BYTES:
         return None
-    record_crc, _, body_crc, length, kind, *_ = HEADER.unpack_from(record)
+    record_crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
     body = record[HEADER_BYTES:]
     if (
         kind != RecordKind.INDEX

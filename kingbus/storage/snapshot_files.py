@@ -7,7 +7,7 @@
 
 A running node takes these steps itself (see `node.Node`), after it has stopped its readers.
 Wherever a crash occurs, the log is complete: it is the old one or the new one, with its hard state,
-so no vote is forgotten. `finish_interrupted` takes the remaining steps.
+so no vote is forgotten. `finish_interrupted_snapshot` takes the remaining steps.
 
 Before a log is cut, a snapshot of its new start is stored next to it: with that and the log, a lost
 database can be rebuilt. After a crash before the cut, the stored snapshot may be later than the
@@ -39,7 +39,7 @@ __all__ = [
     "UnreadableSnapshotError",
     "can_rebuild_database",
     "decode_start_file",
-    "finish_interrupted",
+    "finish_interrupted_snapshot",
     "pack_snapshot",
     "read_start_file",
     "rebuild_database",
@@ -82,7 +82,7 @@ def unpack_snapshot(snapshot: Snapshot) -> tuple[Members, bytes]:
     return data.members, data.state
 
 
-def finish_interrupted(
+def finish_interrupted_snapshot(
     directory: DataDirectory, database: StateStore, log: LogStore
 ) -> Snapshot | None:
     """Finish a snapshot installation that a crash interrupted, and return that snapshot or None.
@@ -106,7 +106,7 @@ def finish_interrupted(
     # the log until the next purge.
     with suppress(NoRoomError):
         write_start_file(directory, snapshot)
-    database.finish_install(snapshot, state=record, members=members)
+    database.finish_snapshot_install(snapshot, state=record, members=members)
     return snapshot
 
 
@@ -114,10 +114,10 @@ def write_start_file(directory: DataDirectory, snapshot: Snapshot) -> None:
     """Durably write the `log-start` file, with the state just before the log's new start.
     Blocks.
     """
-    directory.write_file(LOG_START_FILE, _start_file(snapshot))
+    directory.write_file(LOG_START_FILE, _encode_log_start_file(snapshot))
 
 
-def _start_file(snapshot: Snapshot) -> bytes:
+def _encode_log_start_file(snapshot: Snapshot) -> bytes:
     data = snapshot_to_pb(snapshot).SerializeToString()
     return crc32(data).to_bytes(_CRC_BYTES, "little") + data
 
@@ -143,7 +143,7 @@ def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
             # Update the stored cluster id, because `--force-new-cluster` was used after the file
             # was written.
             members.cluster_id = identity.cluster_id
-            return _start_file(replace(snapshot, data=pack_snapshot(members, state)))
+            return _encode_log_start_file(replace(snapshot, data=pack_snapshot(members, state)))
     return data
 
 
@@ -183,4 +183,4 @@ def rebuild_database(directory: DataDirectory, database: StateStore, log: LogSto
     _, conf_state = log.initial_state()
     snapshot = replace(snapshot, term=log.term(snapshot.index), conf_state=conf_state)
     members, state = unpack_snapshot(snapshot)
-    database.finish_install(snapshot, state=RelayState.FromString(state), members=members)
+    database.finish_snapshot_install(snapshot, state=RelayState.FromString(state), members=members)

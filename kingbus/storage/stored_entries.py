@@ -21,14 +21,14 @@ from kingbus.raft.types import NO_LIMIT, Entry
 from kingbus.storage.at_rest import Bytes, Keyring
 from kingbus.storage.block_reader import BlockReader, read_plain_tails
 from kingbus.storage.cache import EntryCache
-from kingbus.storage.checked import CheckedEntries
-from kingbus.storage.damage import Damages
+from kingbus.storage.checked import VerifiedEntryRanges
+from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
 from kingbus.storage.record import LogStart
-from kingbus.storage.replay import EntryReader, Replay
+from kingbus.storage.replay import EntryReader, SegmentScanner
 from kingbus.storage.segment import (
-    Location,
+    EntryRunLocation,
     Segment,
     SegmentHeader,
     SegmentIndex,
@@ -36,13 +36,13 @@ from kingbus.storage.segment import (
     read_footer,
 )
 from kingbus.storage.stored_entry import StoredEntry
-from kingbus.storage.tails import Numbers, cut_tails
+from kingbus.storage.tails import Int64Array, read_entry_tails
 
-INDEXES_MAX = 64
+CACHED_SEGMENT_INDEXES_MAX = 64
 """The maximum number of closed segments whose index is cached. Each index takes about 64 KiB for a
 segment of 256 MiB.
 """
-RUN_BYTES_MAX = 1 << 20
+ENTRY_RUN_BYTES_MAX = 1 << 20
 
 
 class StoredEntries:
@@ -63,10 +63,10 @@ class StoredEntries:
         self._loaded: OrderedDict[int, Segment] = OrderedDict()
         self._pool = DescriptorPool(files)
         self._cache = EntryCache(cache_bytes)
-        self._checked = CheckedEntries()
+        self._checked = VerifiedEntryRanges()
         self._blocks = BlockReader(files)
         self._naming = Lock()  # This lock is held while a segment's file is replaced or removed.
-        self.damages = Damages(lambda: self._segments)
+        self.damages = DamagedSegmentTracker(lambda: self._segments)
         self.saved_bytes: Mapping[int, int] = {}
         """The bytes saved by rewriting each segment file in compact (packed) form, keyed by the
         segment's first Raft log index.
@@ -156,7 +156,7 @@ class StoredEntries:
             if segment.path.name == path.name:
                 self.damages.note(segment)
 
-    def check_ends(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
+    def check_headers_and_footers(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
         """Check the headers and footers on disk of the segments that begin at an index from `lo` to
         `hi` - 1.
 
@@ -167,7 +167,10 @@ class StoredEntries:
         for segment in (each for each in segments if lo <= max(first, each.first_index) < hi):
             with self._lock:
                 header, former = segment.header.pack()[0], segment.former
-            with suppress(StorageError, CompactedError), self._descriptor(segment, former) as fd:
+            with (
+                suppress(StorageError, CompactedError),
+                self._borrow_descriptor(segment, former) as fd,
+            ):
                 # Look up the file by name, which fails if the file was deleted while this process
                 # kept it open.
                 self._files.file_bytes(segment.path)
@@ -175,13 +178,15 @@ class StoredEntries:
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
                     self.damages.note(segment)
 
-    def forget_checked(self) -> None:
+    def forget_verified_entries(self) -> None:
         """Require every entry to be verified again before it is sent directly from its file."""
         with self._lock:
             self._checked.clear()
 
     @contextmanager
-    def opened_for_repair(self, segment: Segment) -> Iterator[tuple[int, Segment, SegmentHeader]]:
+    def open_segment_for_repair(
+        self, segment: Segment
+    ) -> Iterator[tuple[int, Segment, SegmentHeader]]:
         """Open a closed segment for writing, and yield its descriptor, a copy of its state and the
         next header.
 
@@ -210,10 +215,10 @@ class StoredEntries:
             return cached
         # Remember a failed read of damaged data, because the Raft state machine repeats the read at
         # every commit.
-        with self.damages.failing_fast(lo):
-            return self.read_to_damage(lo, hi, max_size)
+        with self.damages.fail_fast_if_damaged(lo):
+            return self.read_until_damage(lo, hi, max_size)
 
-    def read_to_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
+    def read_until_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         """Read entries like `read`, but stop before damage. Raises only if the first entry is
         damaged.
         """
@@ -250,8 +255,8 @@ class StoredEntries:
 
         The next call can then begin there without skipping over records.
         """
-        run = self._run_at(self._segment_at(lo)[0], lo)[2]
-        return self.read(lo, min(hi, run.stop), RUN_BYTES_MAX)
+        run = self._locate_entry_run(self._segment_at(lo)[0], lo)[2]
+        return self.read(lo, min(hi, run.stop), ENTRY_RUN_BYTES_MAX)
 
     def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
         """Read entries like `read`, and also return the end offset of each entry's data for
@@ -260,7 +265,9 @@ class StoredEntries:
         reader = self._read(lo, hi, max_bytes)
         return reader.entries, reader.ends
 
-    def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None:
+    def read_tails(
+        self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
+    ) -> bytes | None:
         """Read the last `lengths` bytes (the tails) of the entries at the ascending `indexes`,
         concatenated.
 
@@ -276,11 +283,11 @@ class StoredEntries:
             own = slice(first, int(indexes.searchsorted(stop_index)))
             with self._lock:
                 header, former = segment.header, segment.former
-            with self._descriptor(segment, former) as fd:
+            with self._borrow_descriptor(segment, former) as fd:
                 if header.packed:
-                    found = self._packed_tails(segment, fd, indexes[own], lengths[own])
+                    found = self._read_packed_tails(segment, fd, indexes[own], lengths[own])
                 elif (places[own] >= lengths[own]).all():
-                    found = list(cut_tails(self._files, fd, places[own], lengths[own]))
+                    found = list(read_entry_tails(self._files, fd, places[own], lengths[own]))
                 else:
                     found = None
             if found is None:
@@ -288,8 +295,8 @@ class StoredEntries:
             parts, first = parts + found, own.stop
         return b"".join(parts)
 
-    def _packed_tails(
-        self, segment: Segment, fd: int, indexes: Numbers, lengths: Numbers
+    def _read_packed_tails(
+        self, segment: Segment, fd: int, indexes: Int64Array, lengths: Int64Array
     ) -> list[Bytes] | None:
         header, blocks = segment.header, self._index_of(segment)
         parts: list[Bytes] = []
@@ -322,12 +329,12 @@ class StoredEntries:
         at = lo
         while at < hi and not reader.full:
             segment, stop = self._segment_at(at)
-            header, former, run = self._run_at(segment, at)
+            header, former, run = self._locate_entry_run(segment, at)
             stop = min(hi, stop, run.stop)
-            with self._descriptor(segment, former) as fd:
+            with self._borrow_descriptor(segment, former) as fd:
                 if header.packed:
                     block = self._blocks.read(fd, segment.path, header, run, self.keys)
-                    reader.take_block(block, segment.path, run, lo=at, hi=stop)
+                    reader.collect_from_block(block, segment.path, run, lo=at, hi=stop)
                 else:
                     reader.read_run(fd, segment.path, header, run, lo=at, hi=stop)
             at = stop
@@ -336,7 +343,9 @@ class StoredEntries:
                 self._checked.add(reader.entries[0].index, reader.entries[-1].index + 1)
         return reader
 
-    def _run_at(self, segment: Segment, at: int) -> tuple[SegmentHeader, ReplacedFile, Location]:
+    def _locate_entry_run(
+        self, segment: Segment, at: int
+    ) -> tuple[SegmentHeader, ReplacedFile, EntryRunLocation]:
         """Return a consistent header, file and run for the entry `at`, even while the segment is
         being packed.
         """
@@ -439,7 +448,7 @@ class StoredEntries:
             del self._loaded[sequence]
         for segment in segments[:-1]:
             if segment.index is not None and segment.sequence not in self._loaded:
-                self._keep_index(segment)
+                self._cache_segment_index(segment)
 
     def _segment_at(self, index: int) -> tuple[Segment, int]:
         """Return the segment that contains an entry, and the first index after that segment."""
@@ -459,7 +468,7 @@ class StoredEntries:
             raise UnavailableError
 
     @contextmanager
-    def _descriptor(self, segment: Segment, former: ReplacedFile) -> Iterator[int]:
+    def _borrow_descriptor(self, segment: Segment, former: ReplacedFile) -> Iterator[int]:
         """Yield a descriptor of the segment's file, or of the replaced file that `former` keeps
         open.
 
@@ -467,7 +476,7 @@ class StoredEntries:
         """
         try:
             with self._pool.use(segment.path) as fd:
-                yield former.instead_of(fd)
+                yield former.choose_descriptor(fd)
         except CorruptRecordError as error:
             self.damages.note(segment, error)
             raise
@@ -498,11 +507,14 @@ class StoredEntries:
             # The next segment's header records where this closed segment ends.
             after = self._segments[self._segments.index(segment) + 1].header
             header, former = segment.header, segment.former
-        with self._descriptor(segment, former) as fd, self.damages.failing_fast(segment):
+        with (
+            self._borrow_descriptor(segment, former) as fd,
+            self.damages.fail_fast_if_damaged(segment),
+        ):
             found = read_footer(self._files, fd)
             rebuilt = found is None or not is_complete(header, *found, after)
             if found is None or rebuilt:
-                replay = Replay(self._files, fd, segment.path, header).run()
+                replay = SegmentScanner(self._files, fd, segment.path, header).run()
                 if not is_complete(header, replay.index, replay.end, after):
                     raise CorruptRecordError(
                         segment.path, replay.end, replay.fault or "zeros where a record should be"
@@ -515,13 +527,13 @@ class StoredEntries:
             if segment.header is header:
                 segment.index, segment.rebuilt = found[0], rebuilt
                 segment.end = after.previous_end
-                self._keep_index(segment)
+                self._cache_segment_index(segment)
         return found[0]
 
-    def _keep_index(self, segment: Segment) -> None:
+    def _cache_segment_index(self, segment: Segment) -> None:
         self._loaded[segment.sequence] = segment
         self._loaded.move_to_end(segment.sequence)
-        if len(self._loaded) > INDEXES_MAX:
+        if len(self._loaded) > CACHED_SEGMENT_INDEXES_MAX:
             for sequence, old in self._loaded.items():
                 if not old.rebuilt:  # A rebuilt index took a full scan, so keep it.
                     old.index = None

@@ -15,11 +15,17 @@ from typing import Final
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
-from kingbus.storage.record import BODY_BYTES_MAX, CRC_BYTES, HEADER, HEADER_BYTES, RecordKind
+from kingbus.storage.record import (
+    BODY_BYTES_MAX,
+    CRC_BYTES,
+    HEADER_BYTES,
+    RECORD_HEADER_STRUCT,
+    RecordKind,
+)
 
 __all__ = ["StoredEntry"]
 
-RECORDS_MAX: Final = 1024
+SEARCHED_RECORDS_MAX: Final = 1024
 """The maximum number of records to search for an entry. A run has at most 128 entries, each of
 which may follow a sync mark and a hard state.
 """
@@ -50,13 +56,13 @@ class StoredEntry:
         expected location.
         """
         with self.descriptors.use(self.path, may_open=may_block) as named:
-            fd = self.former.instead_of(named)
-            yield fd, *self._find(fd, may_block=may_block)
+            fd = self.former.choose_descriptor(named)
+            yield fd, *self._find_entry_data(fd, may_block=may_block)
 
-    def _find(self, fd: int, *, may_block: bool) -> tuple[int, int]:
+    def _find_entry_data(self, fd: int, *, may_block: bool) -> tuple[int, int]:
         offset, expected = self.offset, self.first
-        for _ in range(RECORDS_MAX):
-            kind, flags, index, length = self._header(fd, offset, may_block=may_block)
+        for _ in range(SEARCHED_RECORDS_MAX):
+            kind, flags, index, length = self._read_record_header(fd, offset, may_block=may_block)
             if kind == RecordKind.ENTRY:
                 if index != expected:
                     raise CorruptRecordError(
@@ -74,8 +80,10 @@ class StoredEntry:
             self.path, self.offset, f"entry {self.index} is not near entry {self.first}"
         )
 
-    def _header(self, fd: int, offset: int, *, may_block: bool) -> tuple[int, int, int, int]:
-        read = self.files.pread if may_block else self.files.pread_now
+    def _read_record_header(
+        self, fd: int, offset: int, *, may_block: bool
+    ) -> tuple[int, int, int, int]:
+        read = self.files.pread if may_block else self.files.pread_if_cached
         header = read(fd, HEADER_BYTES, offset)
         if header is None:
             raise BlockingIOError(f"{self.path} is not in memory")
@@ -83,7 +91,7 @@ class StoredEntry:
             raise CorruptRecordError(
                 self.path, offset, f"it ends where entry {self.index} should be"
             )
-        crc, _, _, length, kind, _, flags, index, _ = HEADER.unpack(header)
+        crc, _, _, length, kind, _, flags, index, _ = RECORD_HEADER_STRUCT.unpack(header)
         if crc32(header[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
             raise CorruptRecordError(self.path, offset, "the record's header does not verify")
         return int(kind), int(flags), int(index), int(length)

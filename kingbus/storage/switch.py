@@ -10,11 +10,17 @@ import zlib
 from pathlib import Path
 
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.files import FileSystem, opened, remove_tree, write_all, write_new
-from kingbus.storage.layout import SWITCH_FILE
+from kingbus.storage.files import (
+    FileSystem,
+    open_descriptor,
+    remove_tree,
+    write_all,
+    write_and_sync_new_file,
+)
+from kingbus.storage.layout import PENDING_OPERATIONS_FILE
 
 
-class Switch:
+class AtomicFileChanges:
     """Collects file changes below `root` for one crash-safe step: first moves, then writes, then
     removals.
     """
@@ -47,17 +53,20 @@ class Switch:
         root = self._root
         _sync_parents(files, [root / source for source, _ in self._moves])
         changes = json.dumps([self._moves, self._writes, self._removals])
-        write_new(files, root / f"{SWITCH_FILE}.new", zlib.compress(changes.encode()))
-        files.rename(root / f"{SWITCH_FILE}.new", root / SWITCH_FILE)
-        finish_switch(files, root)
+        write_and_sync_new_file(
+            files, root / f"{PENDING_OPERATIONS_FILE}.new", zlib.compress(changes.encode())
+        )
+        files.rename(root / f"{PENDING_OPERATIONS_FILE}.new", root / PENDING_OPERATIONS_FILE)
+        finish_atomic_file_changes(files, root)
 
 
-def finish_switch(files: FileSystem, root: Path) -> None:
-    """Perform the changes that a `Switch` listed in the data directory, if there is such a list.
+def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
+    """Perform the changes that a `AtomicFileChanges` listed in the data directory, if there is such
+    a list.
 
     Raises OSError or CorruptRecordError.
     """
-    listing = root / SWITCH_FILE
+    listing = root / PENDING_OPERATIONS_FILE
     try:
         moves, writes, removals = json.loads(zlib.decompress(listing.read_bytes()))
     except FileNotFoundError:
@@ -76,7 +85,7 @@ def finish_switch(files: FileSystem, root: Path) -> None:
             files.rename(source, target)
     _sync_parents(files, [target for _, target in moves] + [source for source, _ in moves])
     for name, offset, data, is_end in writes:
-        with opened(files, root / name, write=True) as fd:
+        with open_descriptor(files, root / name, write=True) as fd:
             end = write_all(files, fd, [bytes.fromhex(data)], offset)
             if is_end:
                 files.truncate(fd, end)

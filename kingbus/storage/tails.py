@@ -14,26 +14,30 @@ import numpy.typing as npt
 
 from kingbus.storage.files import FileSystem
 
-Numbers = npt.NDArray[np.int64]
+Int64Array = npt.NDArray[np.int64]
 
-GAP_BYTES_MAX: Final = 32 << 10
+MERGED_READ_GAP_BYTES_MAX: Final = 32 << 10
 """The payloads (tails) of two Raft log entries are fetched in one read if they are at most this far
 apart, because reading the gap costs no more than another read.
 """
-READ_BYTES: Final = 512 << 10
+TARGET_READ_BYTES: Final = 512 << 10
 """The approximate size of one read, small enough to stay in the processor's cache while the tails
 are extracted.
 """
 
 
-def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> Iterator[bytes]:
+def read_entry_tails(
+    files: FileSystem, fd: int, ends: Int64Array, lengths: Int64Array
+) -> Iterator[bytes]:
     """Read the `lengths` bytes before each offset in `ends`, and yield them concatenated per read.
     Blocks.
     """
     starts = ends - lengths
     gaps = starts[1:] - ends[:-1]
     is_apart = (
-        (gaps < 0) | (gaps > GAP_BYTES_MAX) | (np.diff((starts - starts[0]) // READ_BYTES) > 0)
+        (gaps < 0)
+        | (gaps > MERGED_READ_GAP_BYTES_MAX)
+        | (np.diff((starts - starts[0]) // TARGET_READ_BYTES) > 0)
     )
     breaks = (np.flatnonzero(is_apart) + 1).tolist()
     for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):
@@ -42,7 +46,7 @@ def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> It
         yield joined(block, starts[first:stop] - base, ends[first:stop] - base)
 
 
-def joined(data: bytes | memoryview, starts: Numbers, ends: Numbers) -> bytes:
+def joined(data: bytes | memoryview, starts: Int64Array, ends: Int64Array) -> bytes:
     """Concatenate the slices of `data` from each offset in `starts` to the matching offset in
     `ends`.
     """

@@ -14,8 +14,8 @@ from kingbus.storage.crash_scan import check_tail, find_log
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
-from kingbus.storage.replay import Replay
-from kingbus.storage.segment import Segment, is_complete, read_footer, sequence_of
+from kingbus.storage.replay import SegmentScanner
+from kingbus.storage.segment import Segment, is_complete, parse_segment_sequence, read_footer
 
 __all__ = ["VerifyProgress", "verify_log"]
 
@@ -53,16 +53,16 @@ def verify_log(
         names = files.names(directory)
     except OSError as error:
         raise StorageError(f"cannot read the log in {directory}: {error}") from error
-    if not any(sequence_of(name) is not None for name in names):
+    if not any(parse_segment_sequence(name) is not None for name in names):
         raise StorageError(f"{directory} holds no log")
     lock = files.lock(directory / LOCK_FILE)
     try:
-        yield from _verify(files, directory, keys if keys is not None else Keyring())
+        yield from _verify_segments(files, directory, keys if keys is not None else Keyring())
     finally:
         files.unlock(lock)
 
 
-def _verify(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[VerifyProgress]:
+def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[VerifyProgress]:
     done = entries = last_index = unopened = 0
     path, total, tail_bytes = directory, 0, 0
     try:
@@ -74,7 +74,7 @@ def _verify(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[Verif
             after = found.segments[position + 1 :]
             fd = files.open(path)
             try:
-                replay = Replay(files, fd, path, segment.header, keys=keys)
+                replay = SegmentScanner(files, fd, path, segment.header, keys=keys)
                 for reached in replay.steps():
                     yield VerifyProgress(
                         path=path,
@@ -83,7 +83,9 @@ def _verify(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[Verif
                         entries=entries + replay.entries,
                         last_index=replay.index.last_index,
                     )
-                tail_bytes = _check_end(files, fd, segment, replay, after[0] if after else None)
+                tail_bytes = _check_segment_end(
+                    files, fd, segment, replay, after[0] if after else None
+                )
             finally:
                 files.close(fd)
             done += segment.file_bytes
@@ -111,8 +113,8 @@ def _verify(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[Verif
     )
 
 
-def _check_end(
-    files: FileSystem, fd: int, segment: Segment, replay: Replay, after: Segment | None
+def _check_segment_end(
+    files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner, after: Segment | None
 ) -> int:
     """Check that a scanned segment ends correctly, and return the size of its unsynced tail."""
     if after is None:

@@ -11,14 +11,14 @@ whether the zeros were written, wholly or in part, and the format of a segment i
 import sys
 from typing import Final
 
-from kingbus.storage.files import FileSystem, is_no_room, write_all
+from kingbus.storage.files import FileSystem, is_out_of_disk_space, write_all
 
-__all__ = ["ZerosAhead"]
+__all__ = ["SegmentZeroFiller"]
 
-STRETCH_BYTES_MAX: Final = 512 << 10
+ZERO_FILL_BYTES_MAX: Final = 512 << 10
 """Zeros are written up to the next multiple of this size. A longer stretch would save few more
 journal commits, and would further delay the one sync that carries its zeros."""
-STRETCHES_PER_SEGMENT_MIN: Final = 4
+ZERO_FILLS_PER_SEGMENT_MIN: Final = 4
 SMALL_WRITE_BYTES_MAX: Final = 64 << 10
 """No zeros are written after a write above this size, because writing every byte twice would cost
 more than the journal's commit.
@@ -27,10 +27,10 @@ SMALL_WRITES_AFTER_LARGE: Final = 8
 """After a large write, this many small writes in a row get no zeros. A member that catches up makes
 small writes between its large ones, for example of a new commit index."""
 
-_ZEROS: Final = memoryview(bytes(STRETCH_BYTES_MAX))
+_ZEROS: Final = memoryview(bytes(ZERO_FILL_BYTES_MAX))
 
 
-class ZerosAhead:
+class SegmentZeroFiller:
     """Writes the zeros of the active segment. With `is_enabled` false, none are ever due.
 
     Only the appender uses this object, in the thread that writes the records, between a write and
@@ -40,7 +40,7 @@ class ZerosAhead:
     def __init__(self, files: FileSystem, *, segment_bytes: int, is_enabled: bool) -> None:
         self._files = files
         self._is_enabled = is_enabled
-        self._stretch_bytes = min(STRETCH_BYTES_MAX, segment_bytes // STRETCHES_PER_SEGMENT_MIN)
+        self._stretch_bytes = min(ZERO_FILL_BYTES_MAX, segment_bytes // ZERO_FILLS_PER_SEGMENT_MIN)
         self._small_writes_to_skip = 0
         self.due_after = 0
         """A write to the Raft log that ends beyond this file offset must call `extend` before its
@@ -75,5 +75,5 @@ class ZerosAhead:
         try:
             write_all(self._files, fd, [_ZEROS[:length]], end)
         except OSError as error:
-            if not is_no_room(error):
+            if not is_out_of_disk_space(error):
                 raise

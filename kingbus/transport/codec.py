@@ -27,13 +27,13 @@ from kingbus.transport.errors import FrameError
 PROTOCOL = 1
 """The version of the wire format; a hello with another one is refused."""
 
-_FRAME = struct.Struct("<IBI")
-_CHECKED_PART = struct.Struct("<IB")
-_LENGTH = struct.Struct("<I")
+_FRAME_HEADER_STRUCT = struct.Struct("<IBI")
+_LENGTH_AND_TYPE_STRUCT = struct.Struct("<IB")
+_LENGTH_STRUCT = struct.Struct("<I")
 # A message begins with the frame's header, followed by the length of its protobuf header.
-_MESSAGE_HEAD = struct.Struct("<IBII")
-_CHECKED_HEAD = struct.Struct("<IBI")
-FRAME_HEADER_BYTES = _FRAME.size
+_MESSAGE_PREFIX_STRUCT = struct.Struct("<IBII")
+_CHECKSUMMED_PREFIX_STRUCT = struct.Struct("<IBI")
+FRAME_HEADER_BYTES = _FRAME_HEADER_STRUCT.size
 
 ENTRY_BYTES_MAX = (16 << 20) + (2 << 20)
 """The largest entry: a packet of MySQL's maximum size, plus the description of its batch."""
@@ -52,14 +52,14 @@ PROBE_BYTES_MAX = 256
 
 # The receive buffer starts at this size, which holds several small frames. It grows for a larger
 # frame.
-_BUFFER_BYTES = 256 << 10
+_INITIAL_BUFFER_BYTES = 256 << 10
 # A receive buffer that grew beyond this size for one huge frame is released afterwards.
-_BUFFER_BYTES_KEPT = 4 << 20
+_RETAINED_BUFFER_BYTES_MAX = 4 << 20
 # When less space than this is left at the end of the receive buffer, its data is moved to the
 # front.
-_ROOM_BYTES = 64 << 10
+_FREE_BUFFER_BYTES_MIN = 64 << 10
 # Buffers below this size are joined before sending, which is cheaper than sending each one.
-_SMALL_BYTES = 4 << 10
+_JOINED_BUFFER_BYTES_MAX = 4 << 10
 
 Buffer = bytes | bytearray | memoryview
 P = TypeVar("P", bound=ProtobufMessage)
@@ -77,11 +77,11 @@ class FrameType(IntEnum):
     CALL_REPLY = 7
 
 
-_TYPES = {kind.value: kind for kind in FrameType}
+_FRAME_TYPES_BY_NUMBER = {kind.value: kind for kind in FrameType}
 _MESSAGE_TYPES = {kind.value: kind for kind in MessageType}
-_MESSAGE = FrameType.MESSAGE.value
-_MESSAGE_HEAD_BYTES, _CHECKED_BYTES = _MESSAGE_HEAD.size, _CHECKED_PART.size
-_STEADY_TYPES = {
+_MESSAGE_FRAME_NUMBER = FrameType.MESSAGE.value
+_MESSAGE_HEAD_BYTES, _CHECKED_BYTES = _MESSAGE_PREFIX_STRUCT.size, _LENGTH_AND_TYPE_STRUCT.size
+_STEADY_MESSAGE_TYPES = {
     kind.value: kind
     for kind in (
         MessageType.APP,
@@ -122,7 +122,7 @@ class FrameBuffer:
 
     def __init__(self, limits: dict[FrameType, int]) -> None:
         self.limits = limits
-        self._data = bytearray(_BUFFER_BYTES)
+        self._data = bytearray(_INITIAL_BUFFER_BYTES)
         self._is_huge = False
         self._start = 0
         self._end = 0
@@ -143,14 +143,14 @@ class FrameBuffer:
             self._start = self._end = 0
             return memoryview(self._data)
         room = len(self._data) - max(self._end, self._start + self._needed)
-        if self._start and (pending == 0 or room < _ROOM_BYTES):
+        if self._start and (pending == 0 or room < _FREE_BUFFER_BYTES_MIN):
             self._data[:pending] = self._data[self._start : self._end]
             self._start, self._end = 0, pending
         if self._needed > len(self._data) or (self._is_huge and pending == 0):
-            fresh = bytearray(max(_BUFFER_BYTES, self._needed))
+            fresh = bytearray(max(_INITIAL_BUFFER_BYTES, self._needed))
             fresh[:pending] = self._data[self._start : self._end]
             self._data, self._start, self._end = fresh, 0, pending
-            self._is_huge = len(fresh) > _BUFFER_BYTES_KEPT
+            self._is_huge = len(fresh) > _RETAINED_BUFFER_BYTES_MAX
         return memoryview(self._data)[self._end :]
 
     def received(self, count: int) -> list[Frame]:
@@ -169,12 +169,12 @@ class FrameBuffer:
         if pending < FRAME_HEADER_BYTES:
             self._needed = FRAME_HEADER_BYTES
             if pending:
-                self._check_type(pending)
+                self._check_partial_header_type(pending)
             return None
-        length, number, checksum = _FRAME.unpack_from(self._data, self._start)
+        length, number, checksum = _FRAME_HEADER_STRUCT.unpack_from(self._data, self._start)
         if number not in self.limits:
             raise FrameError(self._describe_unexpected(f"frame type {number} is not expected here"))
-        kind = _TYPES[number]
+        kind = _FRAME_TYPES_BY_NUMBER[number]
         limit = self.limits[kind]
         if length > limit:
             text = f"{kind.name} frame of {length} bytes, at most {limit} are allowed"
@@ -190,9 +190,9 @@ class FrameBuffer:
         self._needed = FRAME_HEADER_BYTES
         return Frame(kind, body)
 
-    def _check_type(self, pending: int) -> None:
+    def _check_partial_header_type(self, pending: int) -> None:
         # A client of another protocol may send less than a header and wait: refuse it immediately.
-        if pending > 4 and self._data[self._start + 4] not in _TYPES:
+        if pending > 4 and self._data[self._start + 4] not in _FRAME_TYPES_BY_NUMBER:
             number = self._data[self._start + 4]
             raise FrameError(self._describe_unexpected(f"frame type {number} is unknown"))
 
@@ -208,12 +208,12 @@ class FrameBuffer:
 def frame_checksum(kind: FrameType, body: Buffer) -> int:
     """Compute a frame's CRC32. Raises FrameError for a message that is shorter than its header."""
     length = len(body)
-    checksum = crc32(_CHECKED_PART.pack(length, kind))
+    checksum = crc32(_LENGTH_AND_TYPE_STRUCT.pack(length, kind))
     if kind is not FrameType.MESSAGE:
         return crc32(body, checksum)
-    if length < _LENGTH.size:
+    if length < _LENGTH_STRUCT.size:
         raise FrameError(f"MESSAGE frame of {length} bytes has no header")
-    end = _LENGTH.size + _LENGTH.unpack_from(body)[0]
+    end = _LENGTH_STRUCT.size + _LENGTH_STRUCT.unpack_from(body)[0]
     return crc32(memoryview(body)[:end], checksum)
 
 
@@ -221,7 +221,7 @@ def encode_frame(kind: FrameType, message: ProtobufMessage) -> bytes:
     """Encode a protobuf message as a frame."""
     assert kind is not FrameType.MESSAGE
     body = message.SerializeToString()
-    return _FRAME.pack(len(body), kind, frame_checksum(kind, body)) + body
+    return _FRAME_HEADER_STRUCT.pack(len(body), kind, frame_checksum(kind, body)) + body
 
 
 def parse_body(into: P, body: Buffer) -> P:
@@ -262,10 +262,12 @@ def encode_message(message: Message) -> list[Buffer]:
         header.snapshot.CopyFrom(snapshot_to_pb(message.snapshot))
     encoded = header.SerializeToString()
     head_bytes = len(encoded)
-    length = _LENGTH.size + head_bytes + payload_bytes
-    checksum = crc32(_CHECKED_HEAD.pack(length, FrameType.MESSAGE, head_bytes) + encoded)
+    length = _LENGTH_STRUCT.size + head_bytes + payload_bytes
+    checksum = crc32(
+        _CHECKSUMMED_PREFIX_STRUCT.pack(length, FrameType.MESSAGE, head_bytes) + encoded
+    )
     return [
-        _MESSAGE_HEAD.pack(length, FrameType.MESSAGE, checksum, head_bytes) + encoded,
+        _MESSAGE_PREFIX_STRUCT.pack(length, FrameType.MESSAGE, checksum, head_bytes) + encoded,
         *payloads,
     ]
 
@@ -276,10 +278,10 @@ def decode_message(body: memoryview) -> Message:
     Raises FrameError for an unknown or local message type, inconsistent lengths, entries out of
     order, and an entry whose data does not match its checksum.
     """
-    head_end = _LENGTH.size + _LENGTH.unpack_from(body)[0]
+    head_end = _LENGTH_STRUCT.size + _LENGTH_STRUCT.unpack_from(body)[0]
     if head_end > body.nbytes:
         raise FrameError(f"message header of {head_end} bytes in a body of {len(body)}")
-    header = parse_body(raft_pb2.Message(), body[_LENGTH.size : head_end])
+    header = parse_body(raft_pb2.Message(), body[_LENGTH_STRUCT.size : head_end])
     try:
         kind = _MESSAGE_TYPES[header.type]
     except KeyError:
@@ -314,11 +316,11 @@ def decode_steady(frame: bytes) -> Message | None:
     `decode_message` would refuse.
     """
     try:
-        length, number, checksum, head_bytes = _MESSAGE_HEAD.unpack_from(frame)
+        length, number, checksum, head_bytes = _MESSAGE_PREFIX_STRUCT.unpack_from(frame)
     except struct.error:
         return None
     head_end, size = _MESSAGE_HEAD_BYTES + head_bytes, len(frame)
-    if number != _MESSAGE or FRAME_HEADER_BYTES + length != size or head_end > size:
+    if number != _MESSAGE_FRAME_NUMBER or FRAME_HEADER_BYTES + length != size or head_end > size:
         return None
     if crc32(frame[:_CHECKED_BYTES] + frame[FRAME_HEADER_BYTES:head_end]) != checksum:
         return None
@@ -326,9 +328,9 @@ def decode_steady(frame: bytes) -> Message | None:
         header = raft_pb2.Message.FromString(frame[_MESSAGE_HEAD_BYTES:head_end])
     except ProtobufDecodeError:
         return None
-    if header.type not in _STEADY_TYPES or header.reject or header.HasField("snapshot"):
+    if header.type not in _STEADY_MESSAGE_TYPES or header.reject or header.HasField("snapshot"):
         return None
-    kind, index, data = _STEADY_TYPES[header.type], header.index, frame[head_end:]
+    kind, index, data = _STEADY_MESSAGE_TYPES[header.type], header.index, frame[head_end:]
     entries: list[Entry] = []
     # Iterate over a slice, which is faster because it avoids the exception that ends protobuf's
     # iteration.
@@ -389,7 +391,7 @@ def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
     gathered: list[Buffer] = []
     small: bytearray | None = None
     for buffer in buffers:
-        if len(buffer) >= _SMALL_BYTES:
+        if len(buffer) >= _JOINED_BUFFER_BYTES_MAX:
             gathered.append(buffer)
             small = None
         elif small is not None:

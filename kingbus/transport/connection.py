@@ -14,7 +14,7 @@ from typing import Protocol
 
 import trio
 
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.membership.member import PeerAddress
 from kingbus.net import sockets
 from kingbus.pb import peer_pb2
@@ -100,7 +100,7 @@ class Connection:
         rest = list(buffers)
         while rest:
             with trio.fail_after(stall_seconds):
-                sent = await self._send_some(rest)
+                sent = await self._send_some_buffers(rest)
             rest = drop_sent(rest, sent)
 
     def send_now(self, data: bytes) -> int:
@@ -118,7 +118,7 @@ class Connection:
             pass
         return 0
 
-    async def _send_some(self, buffers: list[Buffer]) -> int:
+    async def _send_some_buffers(self, buffers: list[Buffer]) -> int:
         if isinstance(self._stream, trio.SocketStream):
             return await self._stream.socket.sendmsg(buffers[:IOV_MAX])
         if isinstance(self._stream, TlsStream):
@@ -192,21 +192,23 @@ async def dial(
     except TlsError as error:
         raise TlsError(f"{url}: {error}", is_silent=error.is_silent) from None
     except UnicodeError:
-        raise PeerUnreachableError(f"{url}: {IMPOSSIBLE_HOST}") from None
+        raise PeerUnreachableError(f"{url}: {INVALID_HOST_MESSAGE}") from None
     except (OSError, trio.BrokenResourceError) as error:
-        is_down = isinstance(_innermost(error), ConnectionRefusedError)
-        raise PeerUnreachableError(f"{url}: {_reason(error)}", is_down=is_down) from None
+        is_down = isinstance(_innermost_error(error), ConnectionRefusedError)
+        raise PeerUnreachableError(
+            f"{url}: {_describe_connect_error(error)}", is_down=is_down
+        ) from None
 
 
-def _innermost(error: BaseException) -> BaseException:
+def _innermost_error(error: BaseException) -> BaseException:
     inner = error.__cause__ or error
     while isinstance(inner, BaseExceptionGroup):
         inner = inner.exceptions[0]
     return inner
 
 
-def _reason(error: BaseException) -> str:
-    inner = _innermost(error)
+def _describe_connect_error(error: BaseException) -> str:
+    inner = _innermost_error(error)
     text = getattr(inner, "strerror", None) or str(inner) or type(inner).__name__
     # Remove trio's prefix with the address, because the caller's message already names the address.
     return text.rpartition("): ")[2] if text.startswith("Error connecting to") else text

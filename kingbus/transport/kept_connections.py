@@ -65,7 +65,7 @@ class KeptConnections:
             return False
         kept = _KeptConnection(connection)
         self._kept.setdefault(member_id, []).append(kept)
-        self.nursery.start_soon(self._watch, member_id, kept)
+        self.nursery.start_soon(self._close_when_idle, member_id, kept)
         return True
 
     async def call(
@@ -78,7 +78,7 @@ class KeptConnections:
         if member_id not in self._kept:
             return None
         kept = self._kept[member_id][-1]
-        self._forget(member_id, kept)
+        self._forget_connection(member_id, kept)
         kept.is_taken, is_kept = True, False
         kept.scope.cancel()
         keep = self.keep_for(member_id)
@@ -103,13 +103,13 @@ class KeptConnections:
             kept.scope.cancel()
         self._kept.clear()
 
-    def _forget(self, member_id: int, kept: _KeptConnection) -> None:
+    def _forget_connection(self, member_id: int, kept: _KeptConnection) -> None:
         if kept in self._kept.get(member_id, ()):
             self._kept[member_id].remove(kept)
             if not self._kept[member_id]:
                 del self._kept[member_id]
 
-    async def _watch(self, member_id: int, kept: _KeptConnection) -> None:
+    async def _close_when_idle(self, member_id: int, kept: _KeptConnection) -> None:
         """Close the connection when it was idle for long, or as soon as unexpected data arrives."""
         if kept.is_taken:
             return
@@ -118,5 +118,5 @@ class KeptConnections:
                 await kept.connection.wait_readable()
         finally:
             if not kept.is_taken:
-                self._forget(member_id, kept)
+                self._forget_connection(member_id, kept)
                 await kept.connection.aclose()

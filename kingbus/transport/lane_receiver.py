@@ -24,8 +24,8 @@ from kingbus.transport.hello import Lane
 from kingbus.transport.peer import Link, Peer
 
 # The read timeout is lengthened by this factor, so that not every message has to reset the timer.
-_SLACK = 1.02
-_FORWARDED = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+_READ_TIMEOUT_SLACK_FACTOR = 1.02
+_FORWARDED_MESSAGE_TYPES = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """The message types that a former leader may forward with another member's id as the sender.
 
 Such forwarded messages are dropped as if they were lost. Closing the connection would cut the new
@@ -53,7 +53,7 @@ class LaneReceiver:
         self._link = link
         self._peers = peers
         self._buffer = FrameBuffer(APPEND_LIMITS if lane is Lane.APPEND else URGENT_LIMITS)
-        # This counts the bytes that `_read_record` has left undecoded in the buffer.
+        # This counts the bytes that `_read_tls_record` has left undecoded in the buffer.
         self._undecoded = 0
         self._clock = trio.lowlevel.current_clock().current_time
         self._silence = link.timings.read
@@ -71,22 +71,22 @@ class LaneReceiver:
                 if tls is not None and tls.is_empty and not buffer.pending_bytes:
                     # Read without waiting for space in the Raft inbox, because this read happens
                     # only when the event loop is idle and has emptied the inbox.
-                    if await idle_reads.wait_readable(tls.socket.fileno(), self._read_record):
-                        self._read_record()
+                    if await idle_reads.wait_readable(tls.socket.fileno(), self._read_tls_record):
+                        self._read_tls_record()
                     count, self._undecoded = self._undecoded, 0
                 elif not (count := await self._connection.receive_into(buffer.space())):
                     if buffer.pending_bytes:
                         raise FrameError("the connection ended inside a frame")
                     return
-                if count and not await self._take_frames(count):
+                if count and not await self._handle_received_frames(count):
                     continue
                 if self._lane is Lane.APPEND:
                     await self._link.events.wait_room()
                     if (now := self._clock()) + self._silence > self._deadline:
-                        self._extend(now)
+                        self._extend_read_deadline(now)
         raise trio.TooSlowError
 
-    def _read_record(self) -> bool:
+    def _read_tls_record(self) -> bool:
         """Read one TLS record, and deliver it at once if it is a single small append, a heartbeat
         or an answer to either.
 
@@ -100,10 +100,10 @@ class LaneReceiver:
             self._undecoded = len(record)
             self._buffer.space()[: self._undecoded] = record
             return False
-        self._deliver([message])
+        self._deliver_messages([message])
         return tls.is_empty
 
-    async def _take_frames(self, count: int) -> bool:
+    async def _handle_received_frames(self, count: int) -> bool:
         """Handle the frames that `count` new bytes complete, and return whether any was a
         message.
         """
@@ -112,16 +112,16 @@ class LaneReceiver:
         for frame in self._buffer.received(count):
             if frame.type is FrameType.MESSAGE:
                 message = decode_message(frame.body)
-                if message.from_ == self._sender or message.type not in _FORWARDED:
+                if message.from_ == self._sender or message.type not in _FORWARDED_MESSAGE_TYPES:
                     messages.append(message)
             elif frame.type is FrameType.PROBE:
                 probes.append(frame)
-        self._deliver(messages)
+        self._deliver_messages(messages)
         for frame in probes:
             await self._answer_probe(frame)
         return bool(messages)
 
-    def _deliver(self, messages: Sequence[Message]) -> None:
+    def _deliver_messages(self, messages: Sequence[Message]) -> None:
         sender = self._sender
         for message in messages:
             if message.from_ != sender:
@@ -132,12 +132,12 @@ class LaneReceiver:
             self._link.events.receive(messages)
         now = self._clock()
         if now + self._silence > self._deadline:
-            self._extend(now)
+            self._extend_read_deadline(now)
         if sender in self._peers:
             self._peers[sender].facts.last_contact = now
 
-    def _extend(self, now: float) -> None:
-        self._deadline = self._scope.deadline = now + self._silence * _SLACK
+    def _extend_read_deadline(self, now: float) -> None:
+        self._deadline = self._scope.deadline = now + self._silence * _READ_TIMEOUT_SLACK_FACTOR
 
     async def _answer_probe(self, frame: Frame) -> None:
         probe = parse_body(peer_pb2.Probe(), frame.body)

@@ -57,7 +57,7 @@ across a continent.
 """
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
-_REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
+_PROBE_REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,7 +163,7 @@ class Link:
 
 
 @dataclass(slots=True)
-class _Probes:
+class _PendingProbes:
     """Probes that were sent and not answered, by number."""
 
     number: int = 0
@@ -178,7 +178,7 @@ class _Probes:
         return min(self.sent.values(), default=None)
 
 
-_Work = Callable[[Connection, _Probes], Awaitable[None]]
+_ConnectionTask = Callable[[Connection, _PendingProbes], Awaitable[None]]
 
 
 class LaneSender:
@@ -269,18 +269,18 @@ class LaneSender:
         self._set_connected(connected=True)
         try:
             async with trio.open_nursery() as nursery:
-                probes = _Probes()
+                probes = _PendingProbes()
                 if connection.doubt is None:
                     self._unproven = nursery.cancel_scope
 
-                async def guarded(work: _Work) -> None:
+                async def guarded(work: _ConnectionTask) -> None:
                     try:
                         await work(connection, probes)
                     except LINK_ERRORS as error:
                         reasons.append(error)
                         nursery.cancel_scope.cancel()
 
-                nursery.start_soon(guarded, self._read_replies)
+                nursery.start_soon(guarded, self._read_probe_replies)
                 nursery.start_soon(guarded, self._write)
         finally:
             self._unproven, self._idle, self._unsent = None, None, b""
@@ -288,7 +288,7 @@ class LaneSender:
             await connection.aclose()
         self._report_lost_connection(reasons[0] if reasons else None)
 
-    async def _write(self, connection: Connection, probes: _Probes) -> None:
+    async def _write(self, connection: Connection, probes: _PendingProbes) -> None:
         timings = self._link.timings
         probe_at = trio.current_time()
         while True:
@@ -318,8 +318,8 @@ class LaneSender:
         probe = peer_pb2.Probe(number=number, sent_ns=self._link.wall_ns())
         return encode_frame(FrameType.PROBE, probe)
 
-    async def _read_replies(self, connection: Connection, probes: _Probes) -> None:
-        buffer = FrameBuffer(_REPLY_LIMITS)
+    async def _read_probe_replies(self, connection: Connection, probes: _PendingProbes) -> None:
+        buffer = FrameBuffer(_PROBE_REPLY_LIMITS)
         while True:
             count = await connection.receive_into(buffer.space())
             if count == 0:

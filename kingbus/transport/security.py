@@ -12,7 +12,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER, Identity
+from kingbus.security.authority import MEMBER_ROLE, Identity
 from kingbus.transport.connection import Connection, Dial, accept_tls, dial
 from kingbus.transport.hello import Lane, Refusal, Verdict
 
@@ -84,10 +84,10 @@ def judge_identity(
     Returns `verdict` or a refusal. `identity` is None for a certificate that names no member, such
     as a client's certificate.
     """
-    if identity is None or identity.role != MEMBER:
-        return _refused("its certificate is not a member's")
+    if identity is None or identity.role != MEMBER_ROLE:
+        return _refusal_verdict("its certificate is not a member's")
     if cluster.cluster_id and identity.cluster_id != cluster.cluster_id:
-        return _refused(
+        return _refusal_verdict(
             f"its certificate is of cluster {identity.cluster_id:x},"
             f" this is a member of {cluster.cluster_id:x}"
         )
@@ -97,7 +97,7 @@ def judge_identity(
             reason=f"member {identity.member_id:x} was removed from the cluster",
         )
     if verdict.is_member and hello.sender != identity.member_id:
-        return _refused(
+        return _refusal_verdict(
             f"its certificate is of member {identity.member_id:x}, not of {hello.sender:x}"
         )
     return verdict
@@ -116,7 +116,7 @@ def judge_unproven(
     may also request the cluster key. Everything else is refused.
     """
     if not is_encrypted:
-        return _refused(
+        return _refusal_verdict(
             "this cluster uses TLS between its members, and the connection is plain",
             code=Refusal.PLAIN,
         )
@@ -124,7 +124,7 @@ def judge_unproven(
         return verdict
     if verdict.lane is Lane.CALL and hello.sender in newcomers:
         return Verdict(lane=Lane.CALL, is_newcomer=True)
-    return _refused(f"member {hello.sender:x} {NO_CERTIFICATE}")
+    return _refusal_verdict(f"member {hello.sender:x} {NO_CERTIFICATE}")
 
 
 def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
@@ -134,7 +134,7 @@ def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
     An id of 0 in the opening message (`hello`) means that the caller does not know the id, and
     matches any member.
     """
-    if identity is None or identity.role != MEMBER:
+    if identity is None or identity.role != MEMBER_ROLE:
         return "the certificate there is not a member's"
     if hello.cluster_id and identity.cluster_id != hello.cluster_id:
         return f"a member of cluster {identity.cluster_id:x} answers there"
@@ -143,5 +143,5 @@ def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
     return ""
 
 
-def _refused(reason: str, *, code: str = Refusal.CERTIFICATE) -> Verdict:
+def _refusal_verdict(reason: str, *, code: str = Refusal.CERTIFICATE) -> Verdict:
     return Verdict(code=code, reason=reason)

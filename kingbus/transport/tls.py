@@ -28,11 +28,11 @@ SEND_BYTES: Final = 256 << 10
 RECEIVE_BYTES_FIRST: Final = 32 << 10
 RECEIVE_BYTES_MAX: Final = 256 << 10
 """The most bytes received with one call. Connections with little traffic use a smaller buffer."""
-_GOODBYE_SECONDS: Final = 1.0
-_HEAD_BYTES: Final = 3
-_RECORD_BYTES: Final = 16 << 10
+_ALERT_LINGER_SECONDS: Final = 1.0
+_TLS_SIGNATURE_BYTES: Final = 3
+_TLS_RECORD_BYTES_MAX: Final = 16 << 10
 
-_ALERTS: Final = {
+_ALERT_EXPLANATIONS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": "its authority is not trusted there",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it has expired according to the clock there",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it is not valid there; compare the clocks",
@@ -44,7 +44,7 @@ _ALERTS: Final = {
 log.
 """
 _UNTRUSTED_AUTHORITY: Final = "its authority is not trusted here"
-_VERIFY_ERRORS: Final = {
+_VERIFY_ERROR_EXPLANATIONS: Final = {
     9: "it is not valid yet; compare the clocks",
     10: "it has expired; compare the clocks",
     18: _UNTRUSTED_AUTHORITY,
@@ -52,8 +52,8 @@ _VERIFY_ERRORS: Final = {
     20: _UNTRUSTED_AUTHORITY,
 }
 """Explanations of failed certificate checks, by OpenSSL's error number (X509_V_ERR_...)."""
-_CLOSED: Final = "the other side closed the connection during the TLS handshake"
-_OTHER_ERRORS: Final = {
+_HANDSHAKE_CLOSED_TEXT: Final = "the other side closed the connection during the TLS handshake"
+_TLS_ERROR_EXPLANATIONS: Final = {
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
     "HTTP_REQUEST": "an HTTP client connected to the peer port",
     "UNSUPPORTED_PROTOCOL": "the other side supports only versions older than TLS 1.3",
@@ -93,13 +93,13 @@ async def begins_with_tls(stream: trio.SocketStream) -> bool:
     They cannot be mistaken for a plain frame, because as a length they would exceed any hello's.
     """
     connected = stream.socket
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _HEAD_BYTES)
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _TLS_SIGNATURE_BYTES)
     try:
         await trio.lowlevel.wait_readable(connected)
-        head = await connected.recv(_HEAD_BYTES, socket.MSG_PEEK)
+        head = await connected.recv(_TLS_SIGNATURE_BYTES, socket.MSG_PEEK)
     finally:
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-    return len(head) == _HEAD_BYTES and head[:2] == b"\x16\x03" and head[2] > 0
+    return len(head) == _TLS_SIGNATURE_BYTES and head[:2] == b"\x16\x03" and head[2] > 0
 
 
 class TlsStream(trio.abc.Stream):
@@ -140,13 +140,13 @@ class TlsStream(trio.abc.Stream):
             plain.close()
             raise
         try:
-            await made._shake_hands()
+            await made._perform_handshake()
         except ssl.SSLError as error:
             await made._close_after_alert()
-            raise TlsError(explained(error), is_silent=_is_end(error)) from None
+            raise TlsError(explained(error), is_silent=_is_connection_closed_error(error)) from None
         except (ConnectionResetError, BrokenPipeError):
             await made.aclose()
-            raise TlsError(_CLOSED, is_silent=True) from None
+            raise TlsError(_HANDSHAKE_CLOSED_TEXT, is_silent=True) from None
         except BaseException:
             await made.aclose()
             raise
@@ -155,7 +155,7 @@ class TlsStream(trio.abc.Stream):
             made.certificate = made.shown
         return made
 
-    async def _shake_hands(self) -> None:
+    async def _perform_handshake(self) -> None:
         while True:
             try:
                 self._tls.do_handshake()
@@ -182,7 +182,7 @@ class TlsStream(trio.abc.Stream):
         lost.
         """
         try:
-            with trio.move_on_after(_GOODBYE_SECONDS), suppress(OSError):
+            with trio.move_on_after(_ALERT_LINGER_SECONDS), suppress(OSError):
                 await self._send_tls_messages()
                 self.socket.shutdown(socket.SHUT_WR)
                 while True:
@@ -215,7 +215,7 @@ class TlsStream(trio.abc.Stream):
         """
         self._is_drained = self.is_empty = False
         try:
-            record = self._tls.read(_RECORD_BYTES) if self._take() else b""
+            record = self._tls.read(_TLS_RECORD_BYTES_MAX) if self._take() else b""
         except (BlockingIOError, ssl.SSLWantReadError):
             return b""
         except ssl.SSLError as error:
@@ -301,7 +301,7 @@ class TlsStream(trio.abc.Stream):
         try:
             while rest and count < TURN_BYTES:
                 if not self._unsent:
-                    self._encrypt(rest)
+                    self._encrypt_next_buffers(rest)
                 self._unsent = self._unsent[self.socket.send(self._unsent) :]
                 if self._unsent:
                     break
@@ -330,7 +330,7 @@ class TlsStream(trio.abc.Stream):
             return 0
         return 0 if self._unsent else size
 
-    def _encrypt(self, buffers: Sequence[Buffer]) -> None:
+    def _encrypt_next_buffers(self, buffers: Sequence[Buffer]) -> None:
         size = 0
         for buffer in buffers:
             view = memoryview(buffer)[: SEND_BYTES - size]
@@ -364,15 +364,17 @@ class TlsStream(trio.abc.Stream):
 def explained(error: ssl.SSLError) -> str:
     """Describe a TLS error for this node's log."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        doubt = _VERIFY_ERRORS.get(error.verify_code, error.verify_message)
+        doubt = _VERIFY_ERROR_EXPLANATIONS.get(error.verify_code, error.verify_message)
         return f"the certificate of the other side is refused: {doubt}"
     reason = error.reason or ""
-    if reason in _ALERTS:
-        return f"this member's certificate is refused: {_ALERTS[reason]}"
-    if _is_end(error):
-        return _CLOSED
-    return _OTHER_ERRORS.get(reason) or f"TLS: {reason.lower().replace('_', ' ') or error}"
+    if reason in _ALERT_EXPLANATIONS:
+        return f"this member's certificate is refused: {_ALERT_EXPLANATIONS[reason]}"
+    if _is_connection_closed_error(error):
+        return _HANDSHAKE_CLOSED_TEXT
+    return (
+        _TLS_ERROR_EXPLANATIONS.get(reason) or f"TLS: {reason.lower().replace('_', ' ') or error}"
+    )
 
 
-def _is_end(error: ssl.SSLError) -> bool:
+def _is_connection_closed_error(error: ssl.SSLError) -> bool:
     return isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import AtRest, RestKey
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.directory import Identity
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
@@ -138,7 +138,9 @@ def _pack(data_dir: Path, *, is_sealed: bool) -> None:
         reserve_bytes=_RESERVE_BYTES,
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
-        at_rest=AtRest(key=RestKey.of(ClusterSecret.of(_KEY)) if is_sealed else None),
+        at_rest=LogEncodingSettings(
+            key=LogEncryptionKey.of(ClusterSecret.of(_KEY)) if is_sealed else None
+        ),
     )
     with closing(log):
         packing = Packing(log, head_bytes)

@@ -27,7 +27,7 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from kingbus.health.table import TABLE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from scripts.runner import environment
 from scripts.runner.summary import conclude
 from tests.support.drill_results import DRILLS, Results, declared
@@ -37,10 +37,12 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("codes", nargs="*", default=["*"], help="codes or patterns (default: all)")
     patterns = parser.parse_args(words).codes
     for pattern in patterns:
-        if not any(fnmatchcase(code, pattern) for code in TABLE):
+        if not any(fnmatchcase(code, pattern) for code in PROBLEM_KINDS_BY_CODE):
             parser.error(f"no code matches {pattern}")
     environment.fetch("modern", "mariadb", "prometheus", "strace")
-    codes = [code for code in TABLE if any(fnmatchcase(code, each) for each in patterns)]
+    codes = [
+        code for code in PROBLEM_KINDS_BY_CODE if any(fnmatchcase(code, each) for each in patterns)
+    ]
     drills, results = declared(), Results()
     tests = sorted({f"{DRILLS}/{test}" for code in codes for test in drills.get(code, ())})
     status = pytest.main(["-q", "-rs", *tests], plugins=[results]) if tests else 0

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.files import LocalFileSystem, opened
+from kingbus.storage.files import LocalFileSystem, open_descriptor
 from kingbus.storage.segment import SegmentHeader, read_header
 from scripts.generators.released import clean_commit
 from scripts.runner import environment
@@ -107,7 +107,7 @@ class Site:
     def segments(self) -> list[SegmentHeader]:
         files, headers = LocalFileSystem(), []
         for path in sorted(self.node.data_dir.glob("log/*-*.segment")):
-            with opened(files, path) as fd:
+            with open_descriptor(files, path) as fd:
                 headers.append(read_header(files, fd, path))
         return headers
 

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from kingbus.procedures.recovery.steps import WORKERS
+from kingbus.procedures.recovery.steps import REPLICA_WORKERS_MIN
 from scripts.benchmark.runs import say, settle
 from scripts.benchmark.tables import aligned
 from scripts.benchmark.workloads import SMALL_ROW, make_source, make_tables
@@ -107,8 +107,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument(
         "--workers",
         type=int,
-        default=WORKERS,
-        help=f"of the restored server ({WORKERS}, as `kingbus recover run` sets)",
+        default=REPLICA_WORKERS_MIN,
+        help=f"of the restored server ({REPLICA_WORKERS_MIN}, as `kingbus recover run` sets)",
     )
     given = parser.parse_args(words)
     environment.fetch("modern")

@@ -6,7 +6,12 @@ from typing import Any
 
 import yaml
 
-from kingbus.health.table import NOT_READY, TABLE, WAY_OUT, Alert
+from kingbus.health.table import (
+    NODE_NOT_READY_ALERT,
+    PROBLEM_KINDS_BY_CODE,
+    SEMI_SYNC_OFF_ADVICE,
+    Alert,
+)
 
 HEAD = """\
 # Alert rules for Prometheus. They expect a scrape job whose name begins with `kingbus`, one for
@@ -26,7 +31,7 @@ _DESCRIPTION = "`kingbus doctor` names what is affected, and says what to do."
 def codes_by_alert() -> dict[Alert, list[str]]:
     """The codes of the table, by their alert."""
     found: dict[Alert, list[str]] = {}
-    for code, kind in TABLE.items():
+    for code, kind in PROBLEM_KINDS_BY_CODE.items():
         if kind.alert is not None:
             found.setdefault(kind.alert, []).append(code)
     return found
@@ -44,10 +49,11 @@ def rules() -> Iterator[dict[str, Any]]:
 
 def _of_problems(alert: Alert, codes: list[str]) -> dict[str, Any]:
     series = f'kingbus_problem{{code=~"{"|".join(codes)}"}} > 0'
-    if alert != NOT_READY:
+    if alert != NODE_NOT_READY_ALERT:
         series += f"\n  unless on (job, instance) ({_CUT_OFF})"
     summary = "{{ $labels.job }}: " + "".join(
-        f'{{{{ if eq $labels.code "{code}" }}}}{TABLE[code].meaning}{{{{ end }}}}' for code in codes
+        f'{{{{ if eq $labels.code "{code}" }}}}{PROBLEM_KINDS_BY_CODE[code].meaning}{{{{ end }}}}'
+        for code in codes
     )
     written = WRITTEN.get(alert.name)
     if written is None:
@@ -71,8 +77,11 @@ def _of_problems(alert: Alert, codes: list[str]) -> dict[str, Any]:
 
 def _rule(alert: Alert, parts: dict[str, str]) -> dict[str, Any]:
     text = parts["description"]
-    if alert in {TABLE[code].alert for code in ("no-leader", "commits-wait", "source-stopped")}:
-        text = f"{text} {WAY_OUT}."
+    if alert in {
+        PROBLEM_KINDS_BY_CODE[code].alert
+        for code in ("no-leader", "commits-wait", "source-stopped")
+    }:
+        text = f"{text} {SEMI_SYNC_OFF_ADVICE}."
     return {
         "alert": alert.name,
         "expr": parts["expr"],

@@ -20,7 +20,12 @@ from kingbus.raft.types import Entry, HardState
 from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring, RestKey
+from kingbus.storage.at_rest import (
+    PLAIN_LOG_ENCODING,
+    Keyring,
+    LogEncodingSettings,
+    LogEncryptionKey,
+)
 from kingbus.storage.copy.donor import Donor
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError
 from kingbus.storage.copy.install import install, trim
@@ -50,8 +55,8 @@ from tests.damage.run import Matrix
 from tests.support.relay_node import run_inline
 from tests.support.storage.simulated_disk import PowerLostError
 
-SEALED = AtRest(key=RestKey(key_id="0123456789abcdef", key=bytes(range(32))))
-FORMS = {"plain": PLAIN_AT_REST, "sealed": SEALED}
+SEALED = LogEncodingSettings(key=LogEncryptionKey(key_id="0123456789abcdef", key=bytes(range(32))))
+FORMS = {"plain": PLAIN_LOG_ENCODING, "sealed": SEALED}
 CHUNK_BYTES = 7000
 RECIPIENTS = ("new", "deposed", "away", "no index")
 

@@ -22,12 +22,12 @@ from kingbus.node.core import initial_hard_state
 from kingbus.raft.types import HardState
 from kingbus.relay.relays import Relays
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import PLAIN_AT_REST
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.packing import Packing
-from kingbus.storage.snapshot_files import finish_interrupted, rebuild_database
+from kingbus.storage.snapshot_files import finish_interrupted_snapshot, rebuild_database
 from kingbus.storage.state_store import StateStore
 from tests.damage.history import Apply, Cut, History, Idle, Pack, Write
 from tests.simulation.nodes.disks import VolatileDatabase, VolatileImage
@@ -58,7 +58,7 @@ class Machine:
         self.files: FileSystem = LocalFileSystem()
         self.identity = IDENTITY
         self.segment_bytes = SEGMENT_BYTES
-        self.at_rest = PLAIN_AT_REST
+        self.at_rest = PLAIN_LOG_ENCODING
 
     def database(self, path: Path) -> StateStore:
         return StateStore.open(path)
@@ -210,7 +210,7 @@ def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
         try:
             if database.installing() is not None:
                 log = open_log(machine, directory)
-                finish_interrupted(directory, database, log)
+                finish_interrupted_snapshot(directory, database, log)
                 log.close()
             members = database.members()
             if members is not None and Cluster.from_record(members) != CLUSTER:

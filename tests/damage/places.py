@@ -8,8 +8,8 @@ from pathlib import Path
 
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.record import HEADER_BYTES, RecordKind
-from kingbus.storage.replay import Replay
-from kingbus.storage.segment import read_footer, read_header, sequence_of
+from kingbus.storage.replay import SegmentScanner
+from kingbus.storage.segment import parse_segment_sequence, read_footer, read_header
 
 SECTOR = 512
 
@@ -65,7 +65,7 @@ def segment_places(path: Path) -> dict[str, list[tuple[int, int]]]:
     try:
         data = path.read_bytes()
         header = read_header(files, fd, path)
-        replay = Replay(files, fd, path, header).run()
+        replay = SegmentScanner(files, fd, path, header).run()
         footer = read_footer(files, fd)
     finally:
         files.close(fd)
@@ -94,7 +94,7 @@ def damages(directory: Path, *, seed: int, each: int, below: str = "") -> Iterat
             continue
         name = str(path.relative_to(directory))
         size = path.stat().st_size
-        if sequence_of(path.name) is not None:
+        if parse_segment_sequence(path.name) is not None:
             yield from _of_segment(path, name, rng, each)
             kind = "segment"
         elif path.parent.name == "state":

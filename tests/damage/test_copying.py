@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.raft.types import Entry, HardState
-from kingbus.storage.at_rest import PLAIN_AT_REST
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.install import install
 from kingbus.storage.copy.offer import IndexFile, Offer
@@ -67,8 +67,8 @@ def test_log_copy_prefetch_list_matches_the_actual_fetch_order(members: Members)
         running(machine) as new,
         closing(Staging(machine.path, donor.offer, new.log)) as staging,
     ):
-        announced = [staging.wanted(), *staging.upcoming(1000)]
-        assert staging.upcoming(2) == announced[1:3]
+        announced = [staging.wanted(), *staging.list_files_to_prefetch(1000)]
+        assert staging.list_files_to_prefetch(2) == announced[1:3]
         fetched = []
         while (wanted := staging.wanted()) is not None:
             fetched.append(wanted)
@@ -122,7 +122,7 @@ def test_a_member_that_received_a_copy_can_compress_its_log_and_act_as_a_donor(
 def test_malformed_foreign_or_oversized_copy_offers_are_refused(members: Members) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         offer = donor.offer
-    key_id = "11" * 8 if FORMS[members.form] is PLAIN_AT_REST else ""
+    key_id = "11" * 8 if FORMS[members.form] is PLAIN_LOG_ENCODING else ""
     pieces = tuple(replace(p, header=replace(p.header, key_id=key_id)) for p in offer.segments)
     stray = replace(offer, index_files=(IndexFile(name="../FORMAT", size=1, digest=""),))
     for data in (stray.encode(), offer.encode()[:50]):

@@ -11,7 +11,7 @@ from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
 from kingbus.source.monitor import safety
-from kingbus.state.instances import note_writable
+from kingbus.state.instances import record_source_writable
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import (
     EVERYBODY,
@@ -84,17 +84,19 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
     choice = SourceChoice.FromString(record)
     settings = mysql.semi_sync_settings(source)
     is_read_only, is_enabled = not mysql.is_writable(source), mysql.SEMI_SYNC in source.on
-    if not safety.keeps_settings(choice, is_read_only=is_read_only, is_enabled=is_enabled):
+    if not safety.should_keep_semi_sync_settings(
+        choice, is_read_only=is_read_only, is_enabled=is_enabled
+    ):
         choice.semi_sync.update(settings)
     if mysql.is_writable(source):
-        note_writable(choice)
-        found = safety.without_semi_sync(safety.Safety.of(choice), seconds_behind=0)
+        record_source_writable(choice)
+        found = safety.assess_safety_when_async(safety.CommitSafety.of(choice), seconds_behind=0)
         if asks:
             broken = unsafe_commits_problem(
                 choice.address, SemiSync(word="", settings=settings), others=0
             )
-            found = safety.with_semi_sync(
-                safety.Safety.of(choice), holds=not broken, breach=broken, has_caught_up=True
+            found = safety.assess_safety_with_semi_sync(
+                safety.CommitSafety.of(choice), holds=not broken, breach=broken, has_caught_up=True
             )
         choice.is_safe, choice.unsafe = found.is_safe, found.unsafe
     return choice.SerializeToString(deterministic=True)
@@ -116,7 +118,7 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
         if known.safe_until == NOW:
             known = replace(known, safe_until=_AFTER_OUTAGE)
     else:
-        known = known.after_refusal(NOW)
+        known = known.after_connection_refused(NOW)
     if not world.is_relay_up and 0 < known.safe_until < NOW:
         known = replace(known, safe_until=_BEFORE_OUTAGE)
     return world if known == agent.testimony else world.with_agent(guard, testimony=known)

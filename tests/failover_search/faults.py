@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 from kingbus.procedures.guard.witness import SemiSyncEvidence
-from kingbus.state.promotion import open_promotion
+from kingbus.state.promotion import get_unfinished_promotion
 from tests.failover_search import background, mysql, operators, promotions, relay, sightings
 from tests.failover_search.world import (
     ADDRESSES,
@@ -121,7 +121,7 @@ def cut_from_relay(world: World) -> Iterator[Step]:
 
 def cut_from_guard(world: World) -> Iterator[Step]:
     """Cut the first guard from the source, or from the candidate of the open promotion."""
-    guard, record = world.guards[0], open_promotion(relay.parsed(world.record))
+    guard, record = world.guards[0], get_unfinished_promotion(relay.parsed(world.record))
     agent = world.agents[guard]
     for server in SERVERS:
         is_candidate = record is not None and record.candidate.startswith(NAMES[server])
@@ -153,7 +153,7 @@ def guard_death(world: World) -> Iterator[Step]:
     if agent.is_running:
         known = agent.testimony
         is_saved = not world.is_relay_up or bool(background.doubt(known))
-        saved = known if is_saved and known.is_worth_keeping(NOW) else SemiSyncEvidence()
+        saved = known if is_saved and known.must_survive_restart(NOW) else SemiSyncEvidence()
         after = world.with_agent(
             guard, is_running=False, run=None, failed=frozenset(), testimony=saved
         )
@@ -166,14 +166,14 @@ def _with_maintenance(world: World, until: int) -> World:
 
 def maintenance(world: World) -> Iterator[Step]:
     choice = relay.parsed(world.record)
-    record = open_promotion(choice)
+    record = get_unfinished_promotion(choice)
     if world.is_relay_up and not (choice.maintenance_until or (record and record.by_guard)):
         yield _fault("maintenance begins", _with_maintenance(world, NOW + 1))
 
 
 def operators_read_only(world: World) -> Iterator[Step]:
     source = relay.source_of(world)
-    is_promoting = open_promotion(relay.parsed(world.record)) is not None
+    is_promoting = get_unfinished_promotion(relay.parsed(world.record)) is not None
     if mysql.is_writable(world.servers[source]) and not is_promoting:
         name = "read_only" if world.scenario.is_mariadb else "super_read_only"
         after = mysql.execute(world, source, [f"SET GLOBAL {name} = ON"])
@@ -254,7 +254,7 @@ def broken_channel(world: World) -> Iterator[Step]:
 
 def _bystanders(world: World) -> set[int]:
     """Return the servers that have no part in the promotion that is open."""
-    record = open_promotion(relay.parsed(world.record))
+    record = get_unfinished_promotion(relay.parsed(world.record))
     if record is None:
         return set()
     return {n for n in SERVERS if ADDRESSES[n] not in {record.candidate, record.replaces}}

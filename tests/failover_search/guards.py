@@ -10,8 +10,13 @@ from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.choice.fitness import Judgement, judge
 from kingbus.source.monitor.safety import note_unsafe
-from kingbus.state.instances import REPLICA, Instance, note_rejoined
-from kingbus.state.promotion import BEGUN, CALLING_OFF, last_failover, open_promotion
+from kingbus.state.instances import ROLE_REPLICA, Instance, note_rejoined
+from kingbus.state.promotion import (
+    PROMOTION_BEGUN,
+    PROMOTION_CALLING_OFF,
+    get_last_failover_time,
+    get_unfinished_promotion,
+)
 from tests.failover_search import background, mysql, promotions, relay, sightings
 from tests.failover_search.promotions import Outcome
 from tests.failover_search.world import (
@@ -71,7 +76,7 @@ def steps(world: World, guard: int) -> Iterator[Step]:
 def _noting_haste(before: World, do: Do, after: World) -> World:
     is_paused = relay.parsed(before.record).maintenance_until
     is_change = do not in {Do.NOTE_START, Do.NOTE_WIPE}
-    is_failover = do is Do.PROMOTE and open_promotion(relay.parsed(before.record)) is None
+    is_failover = do is Do.PROMOTE and get_unfinished_promotion(relay.parsed(before.record)) is None
     is_hasty = (is_paused and is_change) or (is_failover and must_wait(before))
     return after._replace(was_hasty=True) if is_hasty else after
 
@@ -80,14 +85,14 @@ def must_wait(world: World) -> bool:
     """Tell whether the guards' patience or cool-down lasts. In the model, neither ever ends."""
     is_patient = world.scenario.is_patient and not relay.has_lost_commits(world)
     return is_patient or bool(
-        world.scenario.cool_down and last_failover(relay.parsed(world.record))
+        world.scenario.cool_down and get_last_failover_time(relay.parsed(world.record))
     )
 
 
 def note_replicas_starts(world: World) -> World:
     """Take the step NOTE_START at replicas at once, since its moment changes nothing."""
     for server, entry in enumerate(relay.entries(world.record)):
-        if entry.started == THIS_START or entry.role != REPLICA or not world.is_relay_up:
+        if entry.started == THIS_START or entry.role != ROLE_REPLICA or not world.is_relay_up:
             continue
         idle = (
             each
@@ -157,14 +162,14 @@ def _act(world: World, guard: int, action: Action) -> Outcome | None:
     record = relay.promotion_in(world.record)
     if action.do is not Do.CALL_OFF or record is None:
         return None
-    if record.state == CALLING_OFF:
+    if record.state == PROMOTION_CALLING_OFF:
         return "ends the call-off", promotions.restore(world, guard)
     candidate = ADDRESSES.index(record.candidate)
     is_reached = world.reaches(guard, candidate)
     may_be_at_work = world.is_locked(candidate) if is_reached else world.relay_reaches(candidate)
-    if record.state != BEGUN or may_be_at_work:
+    if record.state != PROMOTION_BEGUN or may_be_at_work:
         return None
-    return "calls the promotion off", promotions.advance(world, CALLING_OFF)
+    return "calls the promotion off", promotions.advance(world, PROMOTION_CALLING_OFF)
 
 
 def _perform(world: World, server: int, do: Do) -> World:
@@ -177,7 +182,9 @@ def _perform(world: World, server: int, do: Do) -> World:
         case Do.PROTECT:
             world = world.with_server(server, on=world.servers[server].on - {mysql.NO_PLUGIN})
             facts = relay.facts(world, server)
-            return mysql.execute(world, server, statements.switching_on(facts, SAFE_SETTINGS))
+            return mysql.execute(
+                world, server, statements.enable_semi_sync_statements(facts, SAFE_SETTINGS)
+            )
         case Do.OPEN:
             return mysql.execute(world, server, statements.make_writable_statements(facts))
         case Do.FENCE:
@@ -205,10 +212,10 @@ def rejoin(world: World, server: int, *, rewinds: bool) -> World:
     transactions = frozenset(each for each in kept if each.holders or each.outcome == "confirmed")
     facts = relay.facts(world, server)
     world = world._replace(transactions=transactions)
-    world = mysql.execute(world, server, statements.switching_off(facts))
+    world = mysql.execute(world, server, statements.disable_semi_sync_statements(facts))
     damage = world.servers[server].damage
     world = world.with_server(
         server, channel="running", damage="" if damage == "rolled-back" else damage
     )
-    world = relay.edit(world, server, identity=facts.uuid, role=REPLICA, started=facts.started)
+    world = relay.edit(world, server, identity=facts.uuid, role=ROLE_REPLICA, started=facts.started)
     return relay.amend(world, lambda choice: note_rejoined(choice, facts.uuid))

@@ -5,8 +5,8 @@ To add an invariant, write such a function and list it at the end of this file, 
 
 from typing import Final
 
-from kingbus.state.instances import FORMER_SOURCE
-from kingbus.state.promotion import CALLING_OFF, open_promotion
+from kingbus.state.instances import ROLE_FORMER_SOURCE
+from kingbus.state.promotion import PROMOTION_CALLING_OFF, get_unfinished_promotion
 from tests.failover_search import guards, mysql, relay, sightings
 from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
 
@@ -95,7 +95,7 @@ def every_other_server_becomes_a_read_only_replica(world: World) -> bool:
     return _is_beyond_repair(world) or all(
         server.channel == "running"
         and mysql.SEMI_SYNC not in server.on
-        and entry.role != FORMER_SOURCE
+        and entry.role != ROLE_FORMER_SOURCE
         and not mysql.is_writable(server)
         for server, entry in zip(world.servers, relay.entries(world.record), strict=True)
         if entry.address != relay.parsed(world.record).address
@@ -104,7 +104,7 @@ def every_other_server_becomes_a_read_only_replica(world: World) -> bool:
 
 
 def no_promotion_stays_open(world: World) -> bool:
-    return _is_beyond_repair(world) or open_promotion(relay.parsed(world.record)) is None
+    return _is_beyond_repair(world) or get_unfinished_promotion(relay.parsed(world.record)) is None
 
 
 def a_wipe_is_recorded(world: World) -> bool:
@@ -171,7 +171,10 @@ def no_guard_attempts_a_failover(world: World) -> bool:
 
 
 def the_operators_failover_is_not_called_off_while_the_source_is_dead(world: World) -> bool:
-    return world.servers[0].is_up or relay.parsed(world.record).promotion.state != CALLING_OFF
+    return (
+        world.servers[0].is_up
+        or relay.parsed(world.record).promotion.state != PROMOTION_CALLING_OFF
+    )
 
 
 def the_start_of_a_source_counts_as_verified_only_once_the_relay_pulls(world: World) -> bool:

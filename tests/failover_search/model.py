@@ -21,7 +21,7 @@ from typing import Final
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
-from kingbus.state.instances import REPLICA, SOURCE
+from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE
 from tests.failover_search import (
     background,
     faults,
@@ -59,7 +59,7 @@ def first_state(scenario: Scenario) -> World:
         choice.instances.add(
             address=ADDRESSES[server],
             identity=identities[server],
-            role=REPLICA if server else SOURCE,
+            role=ROLE_REPLICA if server else ROLE_SOURCE,
             may_promote=True,
             started=THIS_START if server or scenario.has_guard_run else 0,
         )
@@ -79,7 +79,9 @@ def first_state(scenario: Scenario) -> World:
     else:  # the replicas forget their read-only in a restart
         for server in SERVERS[1:]:
             world = mysql.execute(world, server, ["SET GLOBAL super_read_only = ON"])
-    world = mysql.execute(world, 0, statements.switching_on(relay.facts(world, 0), SAFE_SETTINGS))
+    world = mysql.execute(
+        world, 0, statements.enable_semi_sync_statements(relay.facts(world, 0), SAFE_SETTINGS)
+    )
     for server in SERVERS:
         world = sightings.report(world, server)
     return background.settle(world)

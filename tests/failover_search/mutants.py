@@ -65,7 +65,7 @@ def about_suspects() -> Iterator[Mutant]:
 
 
 def _note_changed_sighting(
-    changes: dict[str, Any], record: bytes, sighting: suspects.Sighting
+    changes: dict[str, Any], record: bytes, sighting: suspects.ServerObservation
 ) -> bytes:
     return note_sighting(record, replace(sighting, **changes))
 

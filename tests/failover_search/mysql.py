@@ -11,9 +11,9 @@ from kingbus.procedures.shared import relay_users, statements
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
 from kingbus.servers.privileges import Grants
-from kingbus.servers.replica_status import NO_ERROR, ReplicaStatus, ThreadError
+from kingbus.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ThreadError
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 from tests.failover_search.world import (
     ADDRESSES,
     EARLIER_START,
@@ -36,8 +36,8 @@ _VERSIONS: Final = {False: "8.4.0", True: "10.11.6-MariaDB"}
 _SET: Final = re.compile(r"SET (GLOBAL|PERSIST) (?:rpl_semi_sync_[a-z]+_)?(\w+) = (\S+)")
 _RESET: Final = re.compile(r"RESET PERSIST (?:IF EXISTS )?(?:rpl_semi_sync_[a-z]+_)?(\w+)")
 _CHANNELS: Final = {
-    "running": ("Yes", NO_ERROR),
-    "stopped": ("No", NO_ERROR),
+    "running": ("Yes", NO_THREAD_ERROR),
+    "stopped": ("No", NO_THREAD_ERROR),
     "stuck": ("Connecting", ThreadError(2003, "cannot connect")),
     "refused": ("Connecting", ThreadError(1045, "access denied")),
 }
@@ -68,7 +68,7 @@ class Appearance(NamedTuple):
 
 def identity(number: int, *, is_mariadb: bool) -> str:
     uuid = f"00000000-0000-0000-0000-{number + 1:012}"
-    return identity_of("", number + 1) if is_mariadb else uuid
+    return derive_server_identity("", number + 1) if is_mariadb else uuid
 
 
 @cache
@@ -182,7 +182,7 @@ def _channels(seen: Appearance) -> Iterable[ReplicaStatus]:
         receives, error = _CHANNELS["stuck" if is_waiting else server.channel]
         yield ReplicaStatus(
             address=RELAY_ADDRESS,
-            user=f"{relay_users.REPLICA}{seen.number + 1}",
+            user=f"{relay_users.REPLICA_USER_PREFIX}{seen.number + 1}",
             receives=receives,
             receive_error=error,
             applies=server.channel != "stopped",

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.monitor.safety import note_unsafe
-from kingbus.state.instances import FORMER_SOURCE
+from kingbus.state.instances import ROLE_FORMER_SOURCE
 from tests.failover_search import background, guards, mysql, promotions, relay, sightings
 from tests.failover_search.world import NAMES, OPERATOR, THIS_START, Step, World
 
@@ -34,7 +34,7 @@ def _release(world: World, server: int) -> World:
     """Switch semi-sync off, and make the server writable as the command advises."""
     world = mysql.end_waiting_commits(world, server, "unknown")
     facts = relay.facts(world, server)
-    world = mysql.execute(world, server, statements.switching_off(facts))
+    world = mysql.execute(world, server, statements.disable_semi_sync_statements(facts))
     if facts.guards:
         world = mysql.execute(world, server, statements.make_writable_statements(facts))
     return world.with_server(server, is_kept_read_only=False)
@@ -69,11 +69,11 @@ def duties(world: World) -> Iterator[Step]:
         yield Step("the exit", "`semi-sync off` is completed with the relay", after)
     if world.exit == "complete" and world.is_pulling and mysql.is_writable(server):
         after = relay.ask_for_semi_sync(world, asks=True)._replace(exit="")
-        sql = statements.switching_on(relay.facts(after, source), SAFE_SETTINGS)
+        sql = statements.enable_semi_sync_statements(relay.facts(after, source), SAFE_SETTINGS)
         after = relay.edit(mysql.execute(after, source, sql), source, started=THIS_START)
         yield Step("the exit", "the operator runs `semi-sync on`", after)
     for number, entry in enumerate(relay.entries(world.record)):
-        is_left = entry.role == FORMER_SOURCE and not entry.awaits_rejoin
+        is_left = entry.role == ROLE_FORMER_SOURCE and not entry.awaits_rejoin
         if is_left and world.relay_reaches(number) and not world.servers[number].damage:
             after = guards.rejoin(world, number, rewinds=True)
             yield Step(f"the rejoin of {NAMES[number]}", f"{_NAME} rejoins {NAMES[number]}", after)

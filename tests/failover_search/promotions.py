@@ -15,9 +15,14 @@ from kingbus.procedures.promotion.scene import (
 )
 from kingbus.procedures.shared import read_only, statements
 from kingbus.procedures.shared.observations import Reachability, SettingsBeforeFence
-from kingbus.state.choice import FAILOVER, replaced
+from kingbus.state.choice import REASON_FAILOVER, replaced
 from kingbus.state.instances import note_roles
-from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE
+from kingbus.state.promotion import (
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_DONE,
+)
 from tests.failover_search import mysql, relay, scenes, sightings
 from tests.failover_search.world import ADDRESSES, NAMES, NOW, OPERATOR, RELAY, Run, World
 
@@ -39,12 +44,14 @@ def take_step(world: World, agent: int) -> Outcome | None:
     """Take the next step of the agent's promotion; None if the promotion has to wait."""
     run, last = _run_of(world, agent), relay.promotion_in(world.record)
     if run.record is not None:
-        is_called_off = last is None or last.id != run.record.id or last.state == CALLED_OFF
-        if is_called_off or (last is not None and last.state == DONE):
+        is_called_off = (
+            last is None or last.id != run.record.id or last.state == PROMOTION_CALLED_OFF
+        )
+        if is_called_off or (last is not None and last.state == PROMOTION_DONE):
             return "finds its promotion ended", _ended(world, agent, has_failed=is_called_off)
         if run.is_calling_off:
             return "ends the call-off", _ended(restore(world, agent), agent, has_failed=True)
-        if last is not None and last.state == CALLING_OFF:
+        if last is not None and last.state == PROMOTION_CALLING_OFF:
             return give_up(world, agent, "the promotion was called off")
     if not world.reaches(agent, run.candidate):
         return None
@@ -93,7 +100,7 @@ def give_up(world: World, agent: int, why: str) -> Outcome:
             calling_off = world.with_agent(
                 agent, run=Run(run.candidate, run.record, is_calling_off=True)
             )
-            return text, advance(calling_off, CALLING_OFF, promotion=run.record.id)
+            return text, advance(calling_off, PROMOTION_CALLING_OFF, promotion=run.record.id)
     return text, _ended(world, agent, has_failed=True)
 
 
@@ -116,7 +123,7 @@ def restore(world: World, agent: int) -> World:
         server = ADDRESSES.index(before.address)
         is_left = relay.has_lost_commits(world) or world.servers[server].damage == "stranger"
         facts, state = relay.facts(world, server), relay.state_for(world, candidate)
-        is_left = is_left or read_only.would_reopen_unprotected(state, before, facts)
+        is_left = is_left or read_only.would_write_without_semi_sync(state, before, facts)
         if world.reaches(agent, server) and read_only.has_started_read_only(facts):
             world = sightings.report(world, server)
             is_left = is_left or bool(sightings.suspect(world, server))
@@ -126,9 +133,9 @@ def restore(world: World, agent: int) -> World:
                 world = relay.edit(world, server, awaits_opening=False)
     is_on = mysql.SEMI_SYNC in world.servers[candidate].on
     if world.reaches(agent, candidate) and is_on and not record.had_semi_sync:
-        sql = statements.switching_off(relay.facts(world, candidate))
+        sql = statements.disable_semi_sync_statements(relay.facts(world, candidate))
         world = mysql.execute(world, candidate, sql)
-    return advance(world, CALLED_OFF)
+    return advance(world, PROMOTION_CALLED_OFF)
 
 
 def _run_of(world: World, agent: int) -> Run:
@@ -156,7 +163,7 @@ def _begin(world: World, agent: int, scene: PromotionSnapshot) -> World:
         abandons=choice.promotion.id if scene.abandons else 0,
     )
     is_gone = relay.reach(world) in {"lost", relay.CLOSED}
-    is_lost = promotion_record.needs_reach(choice, request) and is_gone
+    is_lost = promotion_record.needs_source_probe(choice, request) and is_gone
     config = relay.CONFIGS[world.asks_for_semi_sync]
     world = relay.amend(
         world,
@@ -185,14 +192,16 @@ def _perform(world: World, agent: int, kind: StepKind, scene: PromotionSnapshot)
         case StepKind.START | StepKind.ATTACH:
             world = world.with_server(candidate, channel="running", is_kept_stopped=False)
         case StepKind.RELEASE:
-            world = mysql.execute(world, candidate, statements.switching_off(new))
+            world = mysql.execute(world, candidate, statements.disable_semi_sync_statements(new))
         case StepKind.SEMI_SYNC:
             required = required_semi_sync(scene)
             assert required is not None and new.semi_sync is not None
             fitting = statements.candidate_settings(
                 required, new.semi_sync, is_pulled_from=scene.relay.is_changed
             )
-            world = mysql.execute(world, candidate, statements.switching_on(new, fitting))
+            world = mysql.execute(
+                world, candidate, statements.enable_semi_sync_statements(new, fitting)
+            )
         case StepKind.DETACH if world.servers[candidate].damage == "hanging":
             return give_up(world, agent, "STOP REPLICA hangs")
         case StepKind.DETACH:
@@ -200,7 +209,7 @@ def _perform(world: World, agent: int, kind: StepKind, scene: PromotionSnapshot)
         case StepKind.OPEN:
             world = mysql.execute(world, candidate, statements.make_writable_statements(new))
         case StepKind.DONE:
-            world = advance(_ended(world, agent, has_failed=False), DONE)
+            world = advance(_ended(world, agent, has_failed=False), PROMOTION_DONE)
             world = relay.edit(world, candidate, started=new.started)
         case _:
             raise AssertionError(f"the model does not know the step {kind.name}")
@@ -230,7 +239,7 @@ def _fence(world: World, agent: int, scene: PromotionSnapshot) -> Outcome | None
 def _change(world: World, candidate: int, scene: PromotionSnapshot) -> Outcome | None:
     """Change the relay's source, unless the relay sees that the old source has more."""
     before, source = relay.parsed(world.record), relay.source_of(world)
-    assert before.promotion.state == BEGUN
+    assert before.promotion.state == PROMOTION_BEGUN
     if relay.reach(world) != "lost" and world.only_at(source, RELAY):
         return None
     choice = replaced(
@@ -238,7 +247,7 @@ def _change(world: World, candidate: int, scene: PromotionSnapshot) -> Outcome |
         scene.relay.executed,
         address=scene.new.address,
         server_uuid=scene.new.uuid,
-        reason=FAILOVER,
+        reason=REASON_FAILOVER,
     )
     choice.is_replica = True
     note_roles(before, choice)

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from kingbus.state.instances import SEEDING
-from kingbus.state.promotion import SWITCHED
+from kingbus.state.instances import ROLE_SEEDING
+from kingbus.state.promotion import PROMOTION_SWITCHED
 from tests.failover_search import background, faults, mysql, promotions, relay
 from tests.failover_search.world import NAMES, OPERATOR, SERVERS, Step, World
 
@@ -47,7 +47,7 @@ def seeding(world: World) -> Iterator[Step]:
     if world.servers[1].damage == "seeding":
         yield Step("", "the copy restarts db2", _restarted(world, 1))
     else:
-        after = relay.edit(_taken_out(world, 1, "seeding"), 1, role=SEEDING)
+        after = relay.edit(_taken_out(world, 1, "seeding"), 1, role=ROLE_SEEDING)
         yield Step("", "the operator begins to seed db2", after)
 
 
@@ -66,7 +66,7 @@ def hanging_candidate(world: World) -> Iterator[Step]:
     """Keep the relay's new source from ever being opened, although that server answers."""
     source = relay.source_of(world)
     server = world.servers[source]
-    if relay.parsed(world.record).promotion.state == SWITCHED and server.channel:
+    if relay.parsed(world.record).promotion.state == PROMOTION_SWITCHED and server.channel:
         after = world.with_server(source, damage="hanging")
         yield Step("", f"STOP REPLICA hangs at {NAMES[source]} from now on", after)
 

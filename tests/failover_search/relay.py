@@ -6,11 +6,11 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from kingbus.admin.common import views
-from kingbus.admin.failover.promotion_record import MAINTENANCE
-from kingbus.admin.failover.reach import LOST_COMMITS
+from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT
+from kingbus.admin.failover.reach import LOST_COMMITS_REASON
 from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.procedures.shared.observations import PromotionRecord, RelayState
-from kingbus.procedures.shared.record import record_of
+from kingbus.procedures.shared.record import parse_promotion_record
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.facts import Facts
 from kingbus.source.choice.fitness import Judgement, Verdict
@@ -18,7 +18,7 @@ from kingbus.source.monitor import safety
 from kingbus.state import instances
 from kingbus.state.choice import choice_for_config, primary_evidence
 from kingbus.state.instances import Instance
-from kingbus.state.promotion import DONE, OPEN, last_failover
+from kingbus.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
 from tests.failover_search import mysql
 from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Rules, Step, World
 
@@ -55,7 +55,7 @@ def source_of(world: World) -> int:
 def promotion_in(record: bytes) -> PromotionRecord | None:
     last = parsed(record).promotion
     data: Any = views.promotion(last).model_dump()
-    return record_of(data) if last.id else None
+    return parse_promotion_record(data) if last.id else None
 
 
 def appearance(world: World, server: int) -> mysql.Appearance:
@@ -86,8 +86,8 @@ def store(world: World, choice: SourceChoice) -> World:
             ids[each.id], each.id = number, number
     if last.id and last.state not in OPEN:
         ended = Promotion(id=last.id, state=last.state)
-        ended.candidate = last.candidate if last.state == DONE else ""
-        ended.failed_over_at = last_failover(choice) if world.scenario.cool_down else 0
+        ended.candidate = last.candidate if last.state == PROMOTION_DONE else ""
+        ended.failed_over_at = get_last_failover_time(choice) if world.scenario.cool_down else 0
         last.CopyFrom(ended)
     elif last.id and not world.scenario.cool_down:
         last.failed_over_at = 0
@@ -177,13 +177,15 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
     return {
         "source": choice.address,
         "reach": "lost" if state == CLOSED else state,
-        "obstacle": MAINTENANCE if is_paused else safety.guard_obstacle(choice, CONFIGS[asks]),
+        "obstacle": MAINTENANCE_ON_TEXT
+        if is_paused
+        else safety.explain_no_automatic_failover(choice, CONFIGS[asks]),
         "promotion": views.promotion(choice.promotion).model_dump()
         if choice.promotion.id
         else None,
-        "seconds_since_failover": 0 if last_failover(choice) else None,
+        "seconds_since_failover": 0 if get_last_failover_time(choice) else None,
         "semi_sync": asks,
-        "lost_commits": LOST_COMMITS if is_rolled_back else "",
+        "lost_commits": LOST_COMMITS_REASON if is_rolled_back else "",
         "maintenance_until": "later" if is_paused else None,
         "primary_evidence": primary_evidence(choice, ""),
     }

@@ -12,7 +12,7 @@ from kingbus.procedures.promotion.scene import (
 )
 from kingbus.procedures.promotion.steps import next_step
 from kingbus.procedures.shared.observations import OldSourceState, PromotionError, Reachability
-from kingbus.state.promotion import OPEN, SWITCHED
+from kingbus.state.promotion import OPEN, PROMOTION_SWITCHED
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import ADDRESSES, Run
 
@@ -62,7 +62,7 @@ def _observe(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run]:
     else:
         is_own = last and last.state in OPEN and last.candidate == ADDRESSES[run.candidate]
         is_cut_off = sight.by_guard or bool(last and is_own and last.is_cut_off)
-        if last and last.state == SWITCHED and not state.is_changed:
+        if last and last.state == PROMOTION_SWITCHED and not state.is_changed:
             is_open = old.state and old.state.is_writable and not old.state.links
             is_free = old.state is not None and not sight.is_old_locked
             run = run._replace(abandons=not is_open and (sight.by_guard or is_free))

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 
-from kingbus.admin.failover.suspects import problem_of
+from kingbus.admin.failover.suspects import suspect_server_problem
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.shared.sightings import sighting_of
+from kingbus.procedures.shared.sightings import build_server_observation
 from kingbus.state import suspects
-from kingbus.texts import reseeded_command
+from kingbus.texts import source_reseeded_command
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import (
     EARLIER_START,
@@ -38,9 +38,9 @@ def report(world: World, server: int) -> World:
 
 @cache
 def _noted(rules: Rules, record: bytes, seen: mysql.Appearance) -> bytes:
-    sighting = sighting_of(mysql.facts_of(seen), OURS)
+    sighting = build_server_observation(mysql.facts_of(seen), OURS)
     if suspects.needs_shutdown_check(
-        suspects.record_of(relay.parsed(record), sighting.identity), sighting
+        suspects.find_server_record(relay.parsed(record), sighting.identity), sighting
     ):
         shutdown: suspects.Shutdown = "crash" if seen.server.has_unseen_crash else "orderly"
         sighting = replace(sighting, shutdown=shutdown)
@@ -62,7 +62,7 @@ def before_restart(world: World, server: int) -> World:
     entry = relay.entries(world.record)[server]
 
     def change(choice: SourceChoice) -> None:
-        record = suspects.record_of(choice, entry.identity)
+        record = suspects.find_server_record(choice, entry.identity)
         record.started = EARLIER_START if record.started == entry.started else OTHER_START
 
     return relay.amend(world, change)
@@ -84,10 +84,10 @@ def reseeded(world: World, *, only_as_advised: bool = False) -> Iterator[Step]:
         return
     entries = relay.entries(world.record)
     for server, entry in enumerate(entries):
-        problem = problem_of(entry, entries)
+        problem = suspect_server_problem(entry, entries)
         if problem is None or not world.servers[server].is_up:
             continue
-        if not only_as_advised or problem.action == reseeded_command(entry.identity):
+        if not only_as_advised or problem.action == source_reseeded_command(entry.identity):
             after = relay.amend(world, lambda choice, e=entry: suspects.clear(choice, e.identity))
             after = after.with_server(server, lacks_rows=world.servers[server].has_unseen_crash)
             text = f"the operator runs `source reseeded` for {NAMES[server]}"

@@ -31,7 +31,7 @@ OTHER_START: Final = 3
 """Stands for a second earlier start, where two notes were about different ones."""
 
 
-def note_sighting(record: bytes, sighting: suspects.Sighting) -> bytes:
+def note_sighting(record: bytes, sighting: suspects.ServerObservation) -> bytes:
     """Apply the real function to a serialized record, and drop the counter of marks."""
     choice = SourceChoice.FromString(record)
     suspects.note_sighting(choice, sighting)
@@ -45,7 +45,7 @@ class Rules(NamedTuple):
 
     decide: Callable[..., rule.Action]
     tend: Callable[..., rule.Do]
-    note_sighting: Callable[[bytes, suspects.Sighting], bytes] = note_sighting
+    note_sighting: Callable[[bytes, suspects.ServerObservation], bytes] = note_sighting
     stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
 
 

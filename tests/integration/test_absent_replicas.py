@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.storage.layout import REPLICAS_FILE
+from kingbus.storage.layout import REPLICA_POSITIONS_FILE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.doctor import found
@@ -109,7 +109,9 @@ def test_an_absent_replica_is_still_listed_after_all_members_were_killed(
     replica.wait_for_gtids(source.gtid_executed())
     replica.stop_replica()
     wait_for(
-        lambda: all(uuid in (node.data_dir / REPLICAS_FILE).read_text() for node in cluster),
+        lambda: all(
+            uuid in (node.data_dir / REPLICA_POSITIONS_FILE).read_text() for node in cluster
+        ),
         what="all members to store the replica",
         tolerate=(FileNotFoundError,),
     )

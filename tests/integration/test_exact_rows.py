@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.rows.errors import AlteredError, InexactError
-from kingbus.rows.exact_rows import ABSENT
+from kingbus.rows.exact_rows import UNLOGGED_VALUE
 from tests.support import round_trips, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
 from tests.support.round_trips import Trips
@@ -73,9 +73,12 @@ def minimal_and_truncated_images(trips: Trips) -> None:
     events = trips.logged("UPDATE t SET b = 4")
     trips.run("SET binlog_row_image = FULL")
     table, (rows,) = trips.decode(events)
-    assert (rows.before, rows.after) == ([["1", ABSENT, ABSENT]], [[ABSENT, ABSENT, "4"]])
+    assert (rows.before, rows.after) == (
+        [["1", UNLOGGED_VALUE, UNLOGGED_VALUE]],
+        [[UNLOGGED_VALUE, UNLOGGED_VALUE, "4"]],
+    )
     with pytest.raises(MalformedEventError):
-        table.decode_all([next(each for each in events if each[4] in ROWS_TYPES)[:-1]])
+        table.decode_all([next(each for each in events if each[4] in ROW_EVENT_TYPES)[:-1]])
 
 
 def partial_json(trips: Trips) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.recovery.plan import lacking
+from kingbus.recovery.plan import find_missing_gtids
 from tests.support import backups, installations, servers
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
@@ -51,7 +51,11 @@ class Scene:
         executed = self.source.gtid_executed()
         wanted = GtidSet.parse(executed)
         wait_for(
-            lambda: not lacking(GtidSet.parse(self.node.status()["executed_gtid_set"]), wanted),
+            lambda: (
+                not find_missing_gtids(
+                    GtidSet.parse(self.node.status()["executed_gtid_set"]), wanted
+                )
+            ),
             what="the relay to have everything",
         )
         return backups.last_gtid(self.source, executed)

@@ -107,7 +107,7 @@ def test_a_full_source_is_freed_without_any_credentials_of_the_relay(
     source = world.server(installation, "source", server_id=1, extra=extra)
     source.execute("CREATE USER app")
     with closing(Account(ADMIN_USER, Secret(ADMIN_PASSWORD)).at(address(source))) as server:
-        server.perform(statements.switching_on(look(server), SAFE_SETTINGS))
+        server.perform(statements.enable_semi_sync_statements(look(server), SAFE_SETTINGS))
     logins = world.directory / "logins.json"
     logins.write_text("{")
     environment = {

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import Account
-from kingbus.servers.sighting import read_signs, with_binlog
+from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
 from tests.support import installations, servers
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
@@ -33,7 +33,9 @@ def test_source_crash_is_detected_despite_later_binlog_rotations_and_a_clean_res
     def sighting(since):
         server.execute("FLUSH BINARY LOGS")
         with closing(account.at(address(server))) as login:
-            return with_binlog(login, read_signs(login, login.address).sighting(), since=since)
+            return add_binlog_evidence(
+                login, read_row_loss_signs(login, login.address).sighting(), since=since
+            )
 
     first = sighting(None)
     assert (first.lax_flushing, first.shutdown) == ("sync_binlog=0", None)
@@ -57,7 +59,9 @@ def test_clean_shutdown_is_detected_after_reset_master(world: World):
 
     def sighting(since):
         with closing(account.at(address(server))) as login:
-            return with_binlog(login, read_signs(login, login.address).sighting(), since=since)
+            return add_binlog_evidence(
+                login, read_row_loss_signs(login, login.address).sighting(), since=since
+            )
 
     server.execute("RESET MASTER")
     server.execute("FLUSH BINARY LOGS")

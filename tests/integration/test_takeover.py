@@ -13,7 +13,7 @@ import trio
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
-from kingbus.source.spare import SPARES
+from kingbus.source.spare import SPARE_CONNECTIONS_PER_VOTER
 from tests.support import workload
 from tests.support.scenes.semi_sync import new_names, old_names, wait_acknowledging
 from tests.support.scenes.standbys import wait_received
@@ -28,7 +28,8 @@ INSERT = "INSERT INTO shop.orders (item) VALUES ('x')"
 def wait_for_spares(cluster):
     wait_for(
         lambda: all(
-            node.metric("kingbus_receiver_spare_connections") == SPARES for node in cluster.running
+            node.metric("kingbus_receiver_spare_connections") == SPARE_CONNECTIONS_PER_VOTER
+            for node in cluster.running
         ),
         what="spare connections at every voter",
         explain=cluster.logs,
@@ -85,7 +86,7 @@ def test_a_spare_connection_reads_the_same_source_settings_as_a_new_connection(w
     async def compare():
         with contextlib.closing(await log_in()) as spare, contextlib.closing(await log_in()) as new:
             before = await ask(spare)
-            await spare.make_spare()
+            await spare.prepare_as_spare()
             source.execute("SET GLOBAL binlog_direct_non_transactional_updates = ON")
             assert before != await ask(spare) == await ask(new)
 

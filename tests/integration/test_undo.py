@@ -48,7 +48,10 @@ class Shop:
         self.cluster.start_receiver(self.source, **flavor)
         self.connection = self.source.connect()
         self.run("SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")
-        needs, tables = rights.ALWAYS + rights.SEE_TRIGGERS, [Table("shop", "")]
+        needs, tables = (
+            rights.REQUIRED_UNDO_PRIVILEGES + rights.SEE_TRIGGERS_PRIVILEGES,
+            [Table("shop", "")],
+        )
         create_user(self.source, "dba", needs, tables=tables, password="pw", is_logged=True)
 
     def run(self, statements: str) -> list[Any]:

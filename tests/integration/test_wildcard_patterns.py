@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.recovery.plan import lacking
+from kingbus.recovery.plan import find_missing_gtids
 from tests.support import servers
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -50,7 +50,7 @@ def test_a_replica_gets_the_matching_tables_and_no_excluded_one(world: World, fl
     source.execute("INSERT INTO shop.order_2 VALUES (3)")
     written = GtidSet.parse(source.gtid_executed())
     wait_for(
-        lambda: not lacking(GtidSet.parse(node.status()["executed_gtid_set"]), written),
+        lambda: not find_missing_gtids(GtidSet.parse(node.status()["executed_gtid_set"]), written),
         what="the relay to have everything",
     )
 

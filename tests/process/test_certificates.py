@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from kingbus.cli.main import invoke
 from kingbus.daemon.tls.certificates import Certificates
-from kingbus.security.authority import Authority, fingerprint_of
+from kingbus.security.authority import Authority, public_key_fingerprint
 from kingbus.security.secrets import ClusterSecret
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.issued import AUTHORITY, EXPIRED, authority_file, issue, issue_to_client
@@ -102,7 +102,7 @@ def test_clients_with_the_old_ca_file_still_verify_nodes_after_ca_rotation(
     (first, *_) = x509.load_pem_x509_certificates(known["certificate"].encode())
     trusted = first.public_bytes(Encoding.PEM).decode()
     wait_for(
-        lambda: fingerprint_of(first.public_key())[:16] in issuer(trusted),
+        lambda: public_key_fingerprint(first.public_key())[:16] in issuer(trusted),
         what="its own",
         tolerate=(ssl.SSLError,),  # a new node begins with another certificate
     )

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.security.authority import GENERATIONS_AHEAD
+from kingbus.security.authority import TRUSTED_FUTURE_GENERATIONS
 from kingbus.security.secrets import ClusterSecret
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
@@ -115,7 +115,7 @@ def test_a_member_that_was_down_during_key_rotations_rejoins(cluster: KingbusClu
     rotate(cluster.leader(), "ca")
 
     away.kill9()
-    for _ in range(GENERATIONS_AHEAD + 1):
+    for _ in range(TRUSTED_FUTURE_GENERATIONS + 1):
         rotate(cluster.leader(), "ca")
     for node in cluster.running:
         node.kill9()

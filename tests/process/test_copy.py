@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 from rocksdict import Options, Rdict
 
-from kingbus.daemon.copy.choice import ENTRIES_MIN
+from kingbus.daemon.copy.choice import COPY_BACKLOG_ENTRIES_MIN
 from kingbus.raft.types import Entry, EntryType
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.cluster import KingbusCluster, KingbusNode
@@ -46,7 +46,7 @@ def lengthen_log(node: KingbusNode) -> None:
     opened = LogStore.open(node.data_dir / "log", segment_bytes=4 << 20, reserve_bytes=64 << 20)
     with closing(opened) as log:
         last = log.last_index()
-        term, indexes = log.term(last), range(last + 1, last + 2 * ENTRIES_MIN)
+        term, indexes = log.term(last), range(last + 1, last + 2 * COPY_BACKLOG_ENTRIES_MIN)
         write = LogWrite(entries=[Entry(term, each, EntryType.NORMAL, b"") for each in indexes])
         log.write(write)
         log.publish(write)

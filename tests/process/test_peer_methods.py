@@ -19,10 +19,10 @@ from kingbus.daemon import authentication, duties, peer_entries
 from kingbus.daemon.copy import calls
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import CLUSTER, HEALTH, ask_cluster
+from kingbus.node.discovery import CLUSTER_CALL_METHOD, HEALTH_CALL_METHOD, ask_cluster
 from kingbus.replicas.nodes import neighbours
 from kingbus.retention import replica_tracker
-from kingbus.security.authority import MEMBER, Authority, Identity
+from kingbus.security.authority import MEMBER_ROLE, Authority, Identity
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
@@ -34,29 +34,33 @@ from tests.support.processes import free_port
 from tests.support.waiting import wait_for
 
 KEY, OTHER_KEY = ClusterSecret.generate(), ClusterSecret.generate()
-FOR_STRANGERS = {CLUSTER, join_tokens.CALL_METHOD}
-FOR_NEWCOMERS = {*FOR_STRANGERS, cluster_key.CALL_METHOD, authentication.CALL_METHOD}
+FOR_STRANGERS = {CLUSTER_CALL_METHOD, join_tokens.JOIN_RPC_METHOD}
+FOR_NEWCOMERS = {
+    *FOR_STRANGERS,
+    cluster_key.CLUSTER_KEY_RPC_METHOD,
+    authentication.AUTH_CALL_METHOD,
+}
 """A member that has never taken part may have no certificate yet."""
 FOR_MEMBERS = {
     *FOR_NEWCOMERS,
-    HEALTH,
-    calls.STANDING,
-    calls.OFFER,
-    calls.READ,
-    calls.END,
-    neighbours.CALL_METHOD,
-    neighbours.DRAIN_METHOD,
-    forwarding.CALL_METHOD,
-    replica_tracker.CALL_METHOD,
+    HEALTH_CALL_METHOD,
+    calls.DONOR_STATUS_METHOD,
+    calls.OFFER_FILES_METHOD,
+    calls.READ_FILE_METHOD,
+    calls.END_OFFER_METHOD,
+    neighbours.REPLICA_REPORT_RPC_METHOD,
+    neighbours.DRAIN_RPC_METHOD,
+    forwarding.FORWARD_RPC_METHOD,
+    replica_tracker.RETENTION_RPC_METHOD,
     reads.CALL_METHOD,
-    cluster_status.CALL_METHOD,
-    cluster_status.END_METHOD,
-    history.CALL_METHOD,
-    backlogs.CALL_METHOD,
-    reach.CALL_METHOD,
-    duties.CALL_METHOD,
-    peer_entries.CALL_METHOD,
-    repairs.CALL_METHOD,
+    cluster_status.STATUS_RPC_METHOD,
+    cluster_status.EXIT_REPORT_RPC_METHOD,
+    history.HISTORY_RPC_METHOD,
+    backlogs.BACKLOG_RPC_METHOD,
+    reach.PROBE_RPC_METHOD,
+    duties.FITNESS_CALL_METHOD,
+    peer_entries.ENTRIES_CALL_METHOD,
+    repairs.REPAIR_REPORT_RPC_METHOD,
 }
 Caller = Callable[[str], Awaitable[CallReply]]
 
@@ -114,7 +118,8 @@ async def test_each_peer_method_admits_only_authorized_callers(
             cluster=Cluster(cluster_id=of),
             random=random.Random(1),
             security=PeerTls(
-                Identity(cluster_id=of, member_id=member_id, role=MEMBER), secret=lambda: secret
+                Identity(cluster_id=of, member_id=member_id, role=MEMBER_ROLE),
+                secret=lambda: secret,
             ),
         )
         return partial(transport.call, url)

@@ -8,7 +8,7 @@ import httpx
 import pytest
 import trio
 
-from kingbus.admin.keys.cluster_key import CALL_METHOD
+from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.node.discovery import ask_cluster
 from kingbus.security.secrets import ClusterSecret
@@ -50,7 +50,9 @@ async def key_status(url: str, name: str, member_id: int) -> int:
     dial, hello = PeerTls(None).dial, stranger_hello()
     hello.cluster_id = (await ask_cluster(url, name=name, dial=dial)).cluster.cluster_id
     hello.sender = member_id
-    reply = await call_url(url, CALL_METHOD, b"secret", timeout_seconds=20, hello=hello, dial=dial)
+    reply = await call_url(
+        url, CLUSTER_KEY_RPC_METHOD, b"secret", timeout_seconds=20, hello=hello, dial=dial
+    )
     return reply.status
 
 

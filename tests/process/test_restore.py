@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from kingbus.config import ArchiveSection
-from kingbus.daemon.trial import TRIAL_TEXT, begins_trial, note_restore
+from kingbus.daemon.trial import TRIAL_WARNING_TEXT, begins_trial, record_restore_origin
 from tests.support.archive.restore import archive_of
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.waiting import wait_for
@@ -66,7 +66,7 @@ def test_node_starts_on_a_restored_data_directory_only_after_restore_completes(
         files = [(file["name"], file["complete"]) for file in node.get("/binlog/files")]
         assert files == [(f"binlog.{number:06}", True) for number in range(1, 5)]
         assert [each["name"] for each in node.get("/backups")] == ["unknown-before-restore"]
-        assert TRIAL_TEXT in node.get("/status")["warnings"]
+        assert TRIAL_WARNING_TEXT in node.get("/status")["warnings"]
         assert node.stop() == 0
     finally:
         node.kill9()
@@ -97,7 +97,7 @@ def test_the_first_start_after_a_restore_decides_whether_the_cluster_is_a_trial(
         ArchiveSection.model_validate({"to": to}) for to in ("s3://abc/a", "s3://abc/a/", "/b")
     )
     assert not begins_trial(tmp_path, other)
-    note_restore(tmp_path, same)
+    record_restore_origin(tmp_path, same)
     assert begins_trial(tmp_path, other)
     assert begins_trial(tmp_path, None)
     assert not begins_trial(tmp_path, spelled)

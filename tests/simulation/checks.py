@@ -17,7 +17,7 @@ from kingbus.raft.types import (
     MessageType,
     entries_size,
 )
-from kingbus.relay.served_rows import gtids_of
+from kingbus.relay.served_rows import decode_cached_gtid_set
 from kingbus.state.command import decode
 from kingbus.storage.log import LogWrite
 
@@ -334,7 +334,7 @@ class Checks:
         self.purged_count = max(self.purged_count, state.purged.count())
         held = {row.served_name for row in state.files}
         self.purged_files |= set(state.names_used) - held
-        if state.index % DIGEST_EVERY == 1 and host.serves:
+        if state.index % DIGEST_EVERY == 1 and host.should_serve_replicas:
             self.check_held(host)
 
     def _note_digest(self, host: "Host") -> None:
@@ -349,7 +349,7 @@ class Checks:
         held = GtidSet()
         for index, row in host.database.rows.items():
             assert index <= state.index
-            held.update(gtids_of(row.gtids))
+            held.update(decode_cached_gtid_set(row.gtids))
         if state.open_transaction is not None:
             opened = state.open_transaction.gtid
             one = GtidSet()
@@ -361,7 +361,7 @@ class Checks:
         )
         assert state.purged == self._world.source.history.set_of(state.purged.count())
 
-    def note_installed(self, host: "Host") -> None:
+    def count_installed_copy(self, host: "Host") -> None:
         """A snapshot is something that was committed."""
         index = host.applied
         assert index in self.committed, f"{host.id} installs {index}, which is not committed"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kingbus.membership.cluster import Cluster
 from kingbus.node.changes import taken
-from kingbus.node.core import CoreStorage, conf_state_of, initial_hard_state
+from kingbus.node.core import CoreStorage, initial_hard_state, to_raft_conf_state
 from kingbus.node.machine import AppliedBatch
 from kingbus.node.proposals import Proposal, Proposals
 from kingbus.node.succession import Succession
@@ -101,7 +101,7 @@ class Host:
         cluster = Cluster.from_record(record) if record is not None else self.initial.emptied()
         self.cluster = cluster
         conf_index, conf_state = database.conf
-        assert options.joint or conf_state == conf_state_of(cluster), (
+        assert options.joint or conf_state == to_raft_conf_state(cluster), (
             f"{self.id} comes back with {conf_state} and the membership {cluster}"
         )
         self.relay = Relays.load(database=database, log=_Packets(log), runner=run_inline)
@@ -175,7 +175,7 @@ class Host:
         return any(entry.type is not EntryType.NORMAL for entry in entries)
 
     @property
-    def serves(self) -> bool:
+    def should_serve_replicas(self) -> bool:
         """Whether replicas may dump here."""
         start = self.database.starts.get(self.log.first_index() - 1)
         return self.is_up and (start is None or self.applied >= start.whole_from)
@@ -213,7 +213,7 @@ class Host:
         self.pump()
 
     def _turn_later(self) -> None:
-        at = self.succession.next_turn
+        at = self.succession.next_campaign_time
         if at < math.inf:
             self._later(max(0.0, at * 1000 - self.world.now), "turn", self._take_turn, at)
 
@@ -505,7 +505,7 @@ class Host:
                     self.database.conf = (index, conf_state)
                 self.leads_since = self.ticks  # counted anew: there may be new voters
         if members and self.world.options.voters <= cluster.index == self.core.conf_index:
-            assert self.core.conf_state == conf_state_of(cluster), (
+            assert self.core.conf_state == to_raft_conf_state(cluster), (
                 f"Raft has {self.core.conf_state}, the membership is {cluster}"
             )
         self._feed(entries, members)
@@ -588,7 +588,7 @@ class Host:
         assert self.applied == snapshot.index
         record = self.database.members_record
         self.cluster = Cluster.from_record(record) if record is not None else self.cluster
-        self.world.checks.note_installed(self)
+        self.world.checks.count_installed_copy(self)
 
 
 class _Packets:

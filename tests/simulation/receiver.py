@@ -20,9 +20,9 @@ from kingbus.binlog.ingest import IngestedBatch, IngestStream
 from kingbus.node.proposals import Proposal
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.servers.session_plan import plan_session
+from kingbus.servers.session_plan import plan_replication_session
 from kingbus.servers.wire.commands import by_gtid
-from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.history import Difference, differing
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
@@ -83,9 +83,9 @@ class Receiver:
         host, source = self._host, self._world.source
         state, info = host.relay.state, source.info()
         assert state.source_config is not None
-        plan = plan_session(state, state.source_config, info, new_epoch=self._new_epoch)
+        plan = plan_replication_session(state, state.source_config, info, new_epoch=self._new_epoch)
         if not self._fits():
-            lost = sets_of(info).lost_by(state.executed, state.source)
+            lost = server_gtid_sets(info).find_irrecoverable_gtids(state.executed, state.source)
             if lost and state.differing.against(info.server_uuid) is not None:
                 return
             if lost:

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Heartbeat, Rotate
-from kingbus.binlog.header import FIRST_POSITION, EventHeader
+from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row, clipped
+from kingbus.relay.served_rows import Row, clip_row_to_visible_end
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
@@ -37,7 +37,7 @@ class Place:
     count: int = 0
     """Transactions of the source's history that it has."""
     file_name: str = ""
-    position: int = FIRST_POSITION
+    position: int = FIRST_EVENT_POSITION
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class Replica:
             self._take_refusal(refusal)
 
     def _attach(self) -> None:
-        hosts = [host for host in self.world.hosts.values() if host.serves]
+        hosts = [host for host in self.world.hosts.values() if host.should_serve_replicas]
         if not hosts:
             return
         host = self.rng.choice(hosts)
@@ -126,7 +126,7 @@ class Replica:
         for made in session.open(begin, description):
             self._take_made(made.event)
         dump.index = first
-        if begin.position > FIRST_POSITION:
+        if begin.position > FIRST_EVENT_POSITION:
             self._find(dump, begin)
         self._dump = dump
 
@@ -137,11 +137,11 @@ class Replica:
             begin.file.ordinal, begin.file.first_index, last, begin.position, spans_before=0
         )
         assert row is not None, "a file has a row for each of its visible positions"
-        row = clipped(row, state.visible)
+        row = clip_row_to_visible_end(row, state.visible)
         dump.index, dump.packet = row.index, row.row.packets
         if begin.position > row.row.end_position:
             return
-        packet = self._batch(dump, row.index).packet_at(begin.position)
+        packet = self._batch(dump, row.index).find_packet_at_position(begin.position)
         if packet is not None:
             dump.packet = packet
         else:
@@ -176,7 +176,7 @@ class Replica:
         moved = False
         for index, stored in database.batch_rows(0, dump.index, ROWS):
             if index <= visible.index:
-                moved |= self._pass(dump, clipped(Row(index, stored), visible))
+                moved |= self._pass(dump, clip_row_to_visible_end(Row(index, stored), visible))
         if not moved:
             for made in dump.session.at_end(visible):
                 self._take_made(made.event)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kingbus.membership.cluster import Cluster
-from kingbus.node.core import conf_state_of
+from kingbus.node.core import to_raft_conf_state
 from kingbus.pb.record_pb2 import FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.storage import MemoryStorage
@@ -173,7 +173,7 @@ class DatabaseModel(MemoryDatabase):
         starts, self._new_starts = self._new_starts, {}
         if changes.members is not None:
             cluster = Cluster.from_record(changes.members)
-            self.conf = (cluster.index, conf_state_of(cluster))
+            self.conf = (cluster.index, to_raft_conf_state(cluster))
         self._unsynced.append((changes, self.conf, starts))
         self._store(changes, self.conf, starts)
 

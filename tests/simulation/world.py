@@ -213,7 +213,7 @@ class World:
         for host in self.hosts.values():
             if host.is_up:
                 self.checks.note_state(host)
-                if host.serves:
+                if host.should_serve_replicas:
                     self.checks.check_held(host)
 
     def _calm_down(self) -> None:
@@ -822,7 +822,7 @@ class World:
         self.later(1000, "a look at the source", None, look)
 
     def _do_break_dump(self) -> None:
-        self.source.hang_up()
+        self.source.close_if_idle()
 
     def _do_stop_start(self) -> Any:
         leader = self.leader()

@@ -42,7 +42,7 @@ def of_channel(command: Command, channel: int) -> Command:
 
 def add_channel(node: RelayNode, name: str) -> ChannelNode:
     """The next channel of a node."""
-    number = node.relay.state.last_channel + 1
+    number = node.relay.state.highest_channel_number + 1
     node.command(Command(channel=Channel(number=number, name=name)))
     return ChannelNode(node, number)
 

@@ -24,7 +24,7 @@ from kingbus.relay.relays import Relays
 from kingbus.state.batches import UNREAD_BYTES_MIN
 from kingbus.state.command import decode
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import index_share, segment_bytes_within
+from kingbus.state.retention import compute_database_budget, limit_segment_size
 from kingbus.storage.directory import Identity
 from kingbus.storage.files import Buffer, LocalFileSystem, write_all
 from kingbus.storage.log import LogStore, LogWrite
@@ -105,12 +105,12 @@ def _store(log: LogStore, database: StateStore, state: RelayState, cuts: Sequenc
         hard_state = HardState(term, vote, index)
         index += 1
         entry = Entry(term, index, EntryType.NORMAL, data, checksum)
-        log.write_steady(entry, hard_state)
-        log.publish_steady(entry, hard_state)
+        log.write_single_entry(entry, hard_state)
+        log.publish_single_entry(entry, hard_state)
         if (
             index not in ends
             and len(data) < UNREAD_BYTES_MIN
-            and state.executed.add_next(uuid, "", number, number)
+            and state.executed.add_if_consecutive(uuid, "", number, number)
         ):
             rows.append((index, BatchRow.FromString(encoded_row)))
         else:
@@ -151,9 +151,9 @@ def _open(
         shutil.rmtree(path)
     log = LogStore.open(
         path,
-        segment_bytes=segment_bytes_within(reserve, config.segment_size),
+        segment_bytes=limit_segment_size(reserve, config.segment_size),
         reserve_bytes=reserve,
-        index_bytes=index_share(reserve),
+        index_bytes=compute_database_budget(reserve),
         cache_bytes=0,
         cluster_id=identity.cluster_id,
         member_id=identity.member_id if in_place else 0,
@@ -162,7 +162,7 @@ def _open(
     stack.enter_context(closing(log))
     log.set_conf_state(members_at, members)
     _commit(log, entries, hard_state, last)
-    database = StateStore.open(node.data_dir / "state", disk_bytes=index_share(reserve))
+    database = StateStore.open(node.data_dir / "state", disk_bytes=compute_database_budget(reserve))
     stack.enter_context(closing(database))
     relays = Relays.load(database=database, log=log, runner=_no_threads)
     relays.apply(AppliedBatch(entries=_entries(log, relays.applied_index + 1)))

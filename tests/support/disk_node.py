@@ -21,7 +21,7 @@ from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.server.context import Dumper
 from kingbus.replicas.wire.streams import SendingSink
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import Cutter
@@ -47,7 +47,9 @@ class _Entries:
 class DiskNode(RelayNode):
     """`RelayNode` over stores on disk."""
 
-    def __init__(self, directory: Path, *, at_rest: AtRest = PLAIN_AT_REST) -> None:
+    def __init__(
+        self, directory: Path, *, at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING
+    ) -> None:
         self.at_rest = at_rest
         self.store = self._open_log(directory / "log")
         self.rows = StateStore.open(directory / "state")
@@ -106,10 +108,12 @@ class DiskNode(RelayNode):
         from kingbus.state.relay_state import RelayState
 
         snapshot = Snapshot(index=record.index, term=1, conf_state=ConfState(voters=(1,)))
-        self.machine.begin_install()
-        self.rows.begin_install(snapshot)
+        self.machine.begin_snapshot_install()
+        self.rows.begin_snapshot_install(snapshot)
         self.write(snapshot=snapshot)
-        self.rows.finish_install(snapshot, state=record, members=Members(index=record.index))
+        self.rows.finish_snapshot_install(
+            snapshot, state=record, members=Members(index=record.index)
+        )
         self.machine.install(RelayState.from_record(record))
 
     def reopen(self) -> None:
@@ -179,7 +183,7 @@ class Attached(Replica):
 
 @asynccontextmanager
 async def dumping(
-    directory: Path, *, at_rest: AtRest = PLAIN_AT_REST
+    directory: Path, *, at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING
 ) -> AsyncIterator[tuple[DiskNode, Dumper]]:
     """A node, and its dumps with a shared sender; what is done with them has 60 s."""
     node = DiskNode(directory, at_rest=at_rest)

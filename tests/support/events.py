@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from kingbus.binlog import artificial
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 
 MODERN = "9.7.4"
 OLD = "5.6.24-log"
@@ -42,7 +42,7 @@ class BinlogFile:
         version=MODERN,
         crc=True,
         created=1_700_000_000,
-        first_position=FIRST_POSITION,
+        first_position=FIRST_EVENT_POSITION,
     ):
         self.name = name
         self.version = version
@@ -144,7 +144,9 @@ class BinlogFile:
         raise AssertionError
 
     def rotate(self, next_name):
-        return self.add(EventType.ROTATE, FIRST_POSITION.to_bytes(8, "little") + next_name.encode())
+        return self.add(
+            EventType.ROTATE, FIRST_EVENT_POSITION.to_bytes(8, "little") + next_name.encode()
+        )
 
     def stop(self):
         return self.add(EventType.STOP, b"")
@@ -156,7 +158,7 @@ class BinlogFile:
     def sent_from(self, position):
         """What a dump by position sends of the file: rotate, description, events from there."""
         yield artificial.fake_rotate(self.name, position, server_id=SERVER_ID, crc=self.crc)
-        if position > FIRST_POSITION:
+        if position > FIRST_EVENT_POSITION:
             yield artificial.format_description_for_dump(self.events[0].event, from_start=False)
         yield from (e.event for e in self.events if e.start >= position)
 

@@ -55,8 +55,8 @@ def _build_models() -> None:
 
 def _make_keys() -> None:
     """Every new cluster needs two RSA keys, each of which takes a tenth of a second or more."""
-    keys = [certificate._new_key() for _ in range(2)]
-    certificate._new_key = itertools.cycle(keys).__next__
+    keys = [certificate._generate_rsa_key() for _ in range(2)]
+    certificate._generate_rsa_key = itertools.cycle(keys).__next__
 
 
 def _hash_the_usual_password() -> None:

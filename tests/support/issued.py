@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kingbus.daemon.tls.admin_tls import general_name
+from kingbus.daemon.tls.admin_tls import to_subject_alt_name
 from kingbus.security.authority import API, Authority, Identity
 from kingbus.security.secrets import ClusterSecret
 
@@ -31,7 +31,7 @@ def issue(
     made = authority.issue(
         Identity(cluster_id=1, member_id=2, role=API),
         datetime.now(UTC) + shift,
-        hosts=[general_name(each) for each in names],
+        hosts=[to_subject_alt_name(each) for each in names],
     )
     directory.mkdir(exist_ok=True)
     cert, key = directory / f"{name}.pem", directory / f"{name}.key"

@@ -7,7 +7,7 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.node.changes import taken, to_conf_change
 from kingbus.node.force_new_cluster import examine, perform
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import PLAIN_AT_REST, Keyring
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
@@ -35,7 +35,7 @@ def member_entries(cluster=CLUSTER):
 class Machine:
     """Directory and database on disk; the log, too, or on a disk that can lose its power."""
 
-    def __init__(self, path, *, more=(), applied=4, commit=5, real=False, form=PLAIN_AT_REST):
+    def __init__(self, path, *, more=(), applied=4, commit=5, real=False, form=PLAIN_LOG_ENCODING):
         self.form = form
         self.disk = LocalFileSystem() if real else SimulatedDisk()
         self.log_path = path / "log" if real else Path("/log")

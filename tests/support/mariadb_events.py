@@ -6,8 +6,8 @@ from kingbus.binlog import artificial
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb import STANDALONE, fake_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
+from kingbus.binlog.mariadb import FLAG_STANDALONE, build_artificial_gtid_list
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
 from kingbus.crc import crc32
 from tests.support.events import BinlogFile, Stored, query
 
@@ -54,7 +54,7 @@ class MariaDBFile(BinlogFile):
         """
         if not isinstance(gtids, list):
             runs = sorted((gtids or GtidSet()).runs(), key=lambda run: (run[0][:12], run[3]))
-            gtids = [(*split_key(key), last) for key, _, _, last in runs]
+            gtids = [(*split_domain_server_key(key), last) for key, _, _, last in runs]
         entries = [
             domain.to_bytes(4, "little") + server.to_bytes(4, "little") + last.to_bytes(8, "little")
             for domain, server, last in gtids
@@ -97,7 +97,7 @@ class MariaDBFile(BinlogFile):
                 self.position + size,
                 transaction=which,
                 begins=True,
-                gtid=(key_of(domain, server), "", number),
+                gtid=(make_domain_server_key(domain, server), "", number),
             )
         )
         self.position += size
@@ -123,19 +123,19 @@ class MariaDBFile(BinlogFile):
         ends, skips, reached = Position.of(had).last, None, False
         for event in self.events:
             if event.gtid is not None:
-                domain, server = split_key(event.gtid[0])
+                domain, server = split_domain_server_key(event.gtid[0])
                 start = ends.get(domain, (0, 0))
                 skips = event.transaction if event.gtid[2] <= start[1] else None
                 reached = (server, event.gtid[2]) == start
             if event.transaction is None or event.transaction != skips:
                 yield event.event
             if event.ends and reached:
-                yield fake_gtid_list(Position({}), event.end, server_id=1, crc=self.crc)
+                yield build_artificial_gtid_list(Position({}), event.end, server_id=1, crc=self.crc)
 
     def begun_inside(self, position, had):
         """A dump by GTID that the source's index lets begin there, for who has `had`."""
         rotate, description = list(self.sent_from(position))[:2]
-        told = fake_gtid_list(Position.of(had), position, server_id=1, crc=self.crc)
+        told = build_artificial_gtid_list(Position.of(had), position, server_id=1, crc=self.crc)
         return [rotate, description, told, *(e.event for e in self.events if e.start >= position)]
 
     def insert(self, number, *, domain=0, server=1, annotate=True):
@@ -167,4 +167,4 @@ def some_of_everything(name="mdb-bin.000001", *, first=1, gtids=None, crc=True, 
     xa_parts = [TABLE_MAP, ROWS, xa_end, (EventType.XA_PREPARE, bytes(14))]
     file.group(0, 1, first + 5, xa_parts, flags=0x44)
     xa_commit = (EventType.QUERY, query(b"XA COMMIT X'31',X'',1"))
-    return file.group(0, 1, first + 6, [xa_commit], flags=0x84 | STANDALONE)
+    return file.group(0, 1, first + 6, [xa_commit], flags=0x84 | FLAG_STANDALONE)

@@ -73,10 +73,10 @@ class MemoryLog(MemoryStorage):
         if write.hard_state is not None:
             self.set_hard_state(write.hard_state)
 
-    def write_steady(self, entry: Entry, hard_state: HardState) -> None:
+    def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
         self.write(LogWrite(entries=[entry], hard_state=hard_state))
 
-    def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
+    def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
         self.publish(LogWrite(entries=[entry], hard_state=hard_state))
 
     def note_idle(self) -> bool:

@@ -3,7 +3,7 @@
 import re
 import shlex
 
-from kingbus.cli.common.trust import forget_options
+from kingbus.cli.common.trust import reset_https_options
 from kingbus.cli.main import command_tree
 
 
@@ -26,7 +26,7 @@ def usage_error(line: str) -> str:
             raise
         return str(error.format_message())
     finally:
-        forget_options()
+        reset_https_options()
     return ""
 
 

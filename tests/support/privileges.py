@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Needs, grantable
+from kingbus.servers.privileges import PrivilegeNeeds, format_grant_clauses
 from kingbus.statements.statement import Table
 from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 
@@ -11,7 +11,7 @@ from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 def create_user(
     server: MySQLServer,
     name: str,
-    needs: Needs,
+    needs: PrivilegeNeeds,
     *,
     tables: Collection[Table] = (),
     password: str = ADMIN_PASSWORD,
@@ -25,7 +25,7 @@ def create_user(
         dialect = Dialect.of_server(cursor.fetchall()[0][0])
         cursor.execute(f"SET sql_log_bin = {int(is_logged)}")
         cursor.execute("CREATE USER %s IDENTIFIED BY %s", (name, password))
-        for privileges in grantable(needs, dialect, tables):
+        for privileges in format_grant_clauses(needs, dialect, tables):
             cursor.execute(f"GRANT {privileges} TO {name}")
     return name
 

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.health.table import TABLE, Alert
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE, Alert
 from tests.support import installations, processes
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.printed_commands import assert_complete
@@ -112,7 +112,7 @@ class Operator:
         `severity` is the table's, unless the problem is mild. A fault between the command and the
         node is not `is_exported`.
         """
-        kind = TABLE[code]
+        kind = PROBLEM_KINDS_BY_CODE[code]
         severity = severity or kind.severity
         last: list[dict[str, str]] = []
 
@@ -132,12 +132,12 @@ class Operator:
 
     def sees_in_doctor(self, code: str, *options: str, seconds: float = 60.0) -> Seen:
         """For what only `doctor` with these options can notice."""
-        assert TABLE[code].alert is None
+        assert PROBLEM_KINDS_BY_CODE[code].alert is None
         told = self._in_doctor(code, *options, seconds=seconds)
         SEEN.add(code)
         return Seen(
             code=code,
-            severity=TABLE[code].severity,
+            severity=PROBLEM_KINDS_BY_CODE[code].severity,
             subject=told["subject"],
             text=told["problem"],
             action=told["action"],

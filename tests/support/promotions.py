@@ -13,7 +13,7 @@ import pymysql
 
 from kingbus.procedures.shared import rights
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.reserved_connection import least_privilege
+from kingbus.servers.reserved_connection import reserved_connection_privilege
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, Installation
@@ -83,7 +83,9 @@ class Estate:
         source.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
         create_user(source, PROMOTER, rights.ALWAYS + rights.SOMETIMES, is_logged=True)
         dialect = Dialect.of_server(source.execute("SELECT VERSION()")[0][0])
-        source.execute(f"GRANT {least_privilege(dialect)} ON *.* TO {REPLICATION_USER}")
+        source.execute(
+            f"GRANT {reserved_connection_privilege(dialect)} ON *.* TO {REPLICATION_USER}"
+        )
         if not self.is_mariadb:
             source.execute(f"INSTALL PLUGIN {prefix} SONAME 'semisync_{self.word}.so'")
         source.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")

@@ -55,7 +55,12 @@ class Pair(Estate):
         self.saved.mkdir()
         self.names_listener = True
         self.prefix = f"rpl_semi_sync_{self.word}"
-        needs = rights.ALWAYS + rights.SOMETIMES + seeding.ALWAYS + seeding.SOMETIMES
+        needs = (
+            rights.REQUIRED_PRIVILEGES
+            + rights.OPTIONAL_PRIVILEGES
+            + seeding.ALWAYS
+            + seeding.SOMETIMES
+        )
         create_user(self.source, REJOINER, needs, is_logged=True)
 
     def _add_replica(self) -> None:

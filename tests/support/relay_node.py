@@ -143,7 +143,7 @@ class MemoryLog:
         self.in_memory = in_memory
         self.reads = 0
 
-    def check_ends(self, lo: int, hi: int) -> None:
+    def check_headers_and_footers(self, lo: int, hi: int) -> None:
         """It has no files."""
 
     def first_index(self) -> int:

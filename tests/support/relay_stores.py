@@ -13,7 +13,11 @@ from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import encode
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore
-from kingbus.storage.snapshot_files import finish_interrupted, rebuild_database, write_start_file
+from kingbus.storage.snapshot_files import (
+    finish_interrupted_snapshot,
+    rebuild_database,
+    write_start_file,
+)
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import (
     UUID_A,
@@ -44,14 +48,14 @@ class CrashError(Exception):
 class SteppedDatabase(StateStore):
     at: Callable[[str], None] = staticmethod(lambda _step: None)
 
-    def begin_install(self, snapshot):
+    def begin_snapshot_install(self, snapshot):
         self.at("before the mark")
-        super().begin_install(snapshot)
+        super().begin_snapshot_install(snapshot)
         self.at("behind the mark")
 
-    def finish_install(self, snapshot, *, state, members):
+    def finish_snapshot_install(self, snapshot, *, state, members):
         self.at("before the state")
-        super().finish_install(snapshot, state=state, members=members)
+        super().finish_snapshot_install(snapshot, state=state, members=members)
         self.at("behind the state")
 
     def sync(self):
@@ -92,7 +96,7 @@ class RelayStores:
             **({} if files is None else {"files": files}),
         )
         self.database = SteppedDatabase.open(directory / "state")
-        self.finished = finish_interrupted(self.directory, self.database, self.log)
+        self.finished = finish_interrupted_snapshot(self.directory, self.database, self.log)
         rebuild_database(self.directory, self.database, self.log)
         self.machine = Relays.load(database=self.database, log=self.log, runner=run_in_thread)
         self.relay = self.machine.default

@@ -4,11 +4,16 @@ import random
 import struct
 from collections.abc import Iterator, Sequence
 
-from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.rows.definitions import definitions
-from kingbus.rows.exact_rows import ExactTable, Image, Rows
+from kingbus.rows.exact_rows import ExactTable, RowImage, Rows
 from kingbus.rows.layout import COMPRESSED
-from kingbus.rows.sessions import LAX_MODE, SESSION, STRICT_MODE, needs_lax_mode
+from kingbus.rows.sessions import (
+    SESSION_SETUP_STATEMENTS,
+    SET_NON_STRICT_MODE_SQL,
+    SET_STRICT_MODE_SQL,
+    needs_non_strict_mode,
+)
 from kingbus.rows.table_maps import decode_table_map
 from tests.support.installations import MARIADB
 from tests.support.servers import MySQLServer
@@ -24,7 +29,11 @@ class Trips:
         self.server, self.run = server, server.execute
         self.is_mariadb = server.installation.name == MARIADB
         self.is_mysql_8 = not self.is_mariadb and server.installation.version >= (8,)
-        for statement in ("CREATE DATABASE IF NOT EXISTS exact", "USE exact", *SESSION):
+        for statement in (
+            "CREATE DATABASE IF NOT EXISTS exact",
+            "USE exact",
+            *SESSION_SETUP_STATEMENTS,
+        ):
             self.run(statement)
 
     def create(self, columns: str) -> None:
@@ -34,9 +43,9 @@ class Trips:
     def logged(self, statement: str, *, is_lax: bool = True) -> list[bytes]:
         """The events of a statement, without checksums."""
         name, at = self.server.binlog_position()
-        self.run(LAX_MODE if is_lax else STRICT_MODE)
+        self.run(SET_NON_STRICT_MODE_SQL if is_lax else SET_STRICT_MODE_SQL)
         self.run(statement)
-        self.run(STRICT_MODE)
+        self.run(SET_STRICT_MODE_SQL)
         events = []
         with self.server.binlog_path(name).open("rb") as file:
             file.seek(at)
@@ -50,9 +59,11 @@ class Trips:
         )
         described = next(memoryview(each) for each in events if each[4] == EventType.TABLE_MAP)
         table = ExactTable(decode_table_map(described, is_mariadb=self.is_mariadb), defined)
-        return table, table.decode_all([e for e in events if e[4] in {*ROWS_TYPES, *COMPRESSED}])
+        return table, table.decode_all(
+            [e for e in events if e[4] in {*ROW_EVENT_TYPES, *COMPRESSED}]
+        )
 
-    def there_and_back(self) -> tuple[ExactTable, list[Image]]:
+    def there_and_back(self) -> tuple[ExactTable, list[RowImage]]:
         """Delete all rows and insert them from the log: table and log must be the same again."""
         checksum = self._checksum()
         table, deleted = self.decode(self.logged("DELETE FROM t"))
@@ -61,7 +72,7 @@ class Trips:
         names = ",".join(table.columns[at].quoted for at in written)
         values = ",".join(f"({','.join(image[at] for at in written)})" for image in images)
         insert = f"INSERT INTO t ({names}) VALUES {values}"
-        _, inserted = self.decode(self.logged(insert, is_lax=needs_lax_mode(insert)))
+        _, inserted = self.decode(self.logged(insert, is_lax=needs_non_strict_mode(insert)))
         for old, new in zip(images, (i for rows in inserted for i in rows.after), strict=True):
             assert [old[at] for at in written] == [new[at] for at in written], (old, new)
         assert self._checksum() == checksum, "checksum"

@@ -14,12 +14,12 @@ from typing import Any
 from kingbus import __version__
 from kingbus.admin.api import replies
 from kingbus.admin.api.schema import time_text
-from kingbus.admin.common.operation import Raw
+from kingbus.admin.common.operation import RawReply
 from kingbus.admin.http.page import events, live, routes
-from kingbus.admin.status.examiner import Examination
-from kingbus.admin.status.history import STEP_SECONDS, STEPS, Sample
+from kingbus.admin.status.examiner import HealthCheckResult
+from kingbus.admin.status.history import KEPT_SAMPLE_COUNT, SAMPLE_INTERVAL_SECONDS, Sample
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.verdict import verdict_of
+from kingbus.health.verdict import derive_cluster_verdict
 from tests.support.admin.fakes import Pair
 from tests.support.health.reports import Facts
 
@@ -27,7 +27,7 @@ DAY = 86400
 NO_PAST: Facts = {
     "lately": [],
     "failover_steps": [],
-    "history": {"step_seconds": STEP_SECONDS, "samples": [Sample()] * STEPS},
+    "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": [Sample()] * KEPT_SAMPLE_COUNT},
     "logs": {},
     "archived": None,
 }
@@ -50,7 +50,7 @@ class _Answers(BaseHTTPRequestHandler):
 
     def _begin(self, media_type: str) -> None:
         self.send_response(200)
-        for name, value in {**routes.HEADERS, "content-type": media_type}.items():
+        for name, value in {**routes.PAGE_SECURITY_HEADERS, "content-type": media_type}.items():
             self.send_header(name, value)
         self.end_headers()
 
@@ -64,7 +64,7 @@ class Teller(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Answers)
         html = Path(routes.__file__).with_name("index.html").read_bytes()
-        self.files = routes.files() | {"/": Raw(content=html, media_type="text/html")}
+        self.files = routes.files() | {"/": RawReply(content=html, media_type="text/html")}
         self.url = f"http://127.0.0.1:{self.server_port}"
         self._told = b""
         self._changed = threading.Condition()
@@ -73,8 +73,8 @@ class Teller(ThreadingHTTPServer):
         """Open pages now show this report of `kingbus status`."""
         now = time.time()
         findings = find_problems(facts, now)
-        verdict = verdict_of(facts["cluster"], findings)
-        shown = live.shown(Examination(report=facts, findings=findings, verdict=verdict), now)
+        verdict = derive_cluster_verdict(facts["cluster"], findings)
+        shown = live.shown(HealthCheckResult(report=facts, findings=findings, verdict=verdict), now)
         viewer = {"version": __version__, "viewer": {"node": "n1", "role": "operate"}}
         with self._changed:
             self._told = json.dumps(shown | past | viewer).encode()
@@ -85,7 +85,7 @@ class Teller(ThreadingHTTPServer):
         sent = b""
         while True:
             with self._changed:
-                is_new = self._told is not sent or self._changed.wait(live.EVERY_SECONDS)
+                is_new = self._told is not sent or self._changed.wait(live.PAGE_REFRESH_SECONDS)
                 sent = self._told
             yield b"data: " + sent if is_new else b": asking"
 
@@ -211,7 +211,9 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
     def sample(step: int) -> Sample:
         batch = math.exp(-(((step - 62) / 7) ** 2))
         rate = 2.1e6 + 2e5 * math.sin(step / 5) + 1.5e5 * math.sin(step * step) + 4e6 * batch
-        return Sample(rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (STEPS - 56))
+        return Sample(
+            rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (KEPT_SAMPLE_COUNT - 56)
+        )
 
     def change(ago: int, who: str, action: str, **body: str) -> replies.AuditData:
         return replies.AuditData(
@@ -239,11 +241,14 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
         event(5398, "source", "pulling from 10.0.0.9:3306"),
         event(1300, "purge", "binlog files before binlog.000412 were purged"),
     ]
-    summaries = events.summaries_of(Pair().n1.operations)
+    summaries = events.route_summaries_by_action(Pair().n1.operations)
     return {
         "lately": events.lately(audit, journal, summaries),
         "failover_steps": [],
-        "history": {"step_seconds": STEP_SECONDS, "samples": list(map(sample, range(STEPS)))},
+        "history": {
+            "step_seconds": SAMPLE_INTERVAL_SECONDS,
+            "samples": list(map(sample, range(KEPT_SAMPLE_COUNT))),
+        },
         "logs": {"": {"oldest": "binlog.000412", "since": now - 6.6 * DAY, "files": 118}},
         "archived": {"oldest": "binlog.000001", "since": now - 30.2 * DAY, "files": 528},
     }

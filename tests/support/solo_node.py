@@ -11,7 +11,7 @@ import trio
 
 from kingbus.node.errors import NotLeaderError, ProposalLostError
 from kingbus.node.leadership import Leadership
-from kingbus.node.proposals import Proposal, Settled
+from kingbus.node.proposals import Proposal, ProposalCallback
 from kingbus.pb.command_pb2 import Command, EventBatch, SourceConfig
 from kingbus.state.command import decode
 from tests.support.relay_node import RelayNode
@@ -70,18 +70,18 @@ class SoloNode:
         self.held.command(Command(source_config=config))
         self.notify()
 
-    async def propose(self, data: bytes, *, settled: Settled | None = None) -> Proposal:
+    async def propose(self, data: bytes, *, settled: ProposalCallback | None = None) -> Proposal:
         await trio.lowlevel.checkpoint()
         if not self.leadership.is_ready:
             raise NotLeaderError(0)
         return self._append(data, settled)
 
-    def propose_steady(self, data: bytes, settled: Settled) -> Proposal | None:
+    def propose_steady(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
         if not self.leadership.is_ready or self._waiting:
             return None
         return self._append(data, settled)
 
-    def _append(self, data: bytes, settled: Settled | None) -> Proposal:
+    def _append(self, data: bytes, settled: ProposalCallback | None) -> Proposal:
         index = len(self.held.log.entries) + len(self._waiting) + 1
         proposal = Proposal(
             index=index, term=self.leadership.term, data_bytes=len(data), settled=settled

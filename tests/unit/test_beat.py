@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 1.0])
@@ -14,7 +14,7 @@ def test_polls_started_at_different_times_wake_together_and_keep_their_period(se
     async def poll(part):
         await trio.sleep(part * seconds)
         for _ in range(100):
-            await trio.sleep_until(next_beat(seconds))
+            await trio.sleep_until(next_aligned_time(seconds))
             woken[part].append(trio.current_time())
 
     async def main():

@@ -39,7 +39,7 @@ def test_the_sql_reference_lists_every_privilege_and_accepted_option() -> None:
         row = next(line for line in page.splitlines() if f"`{privilege}`" in line)
         right = row.split("|")[1].strip() if row.startswith("|") else ""
         assert rights == ({right} if right in RIGHTS_OF_PRIVILEGE["ALL"] else rights), privilege
-    for option in sorted(administration.ACCEPTED_OPTIONS):
+    for option in sorted(administration.ACCEPTED_SOURCE_OPTIONS):
         assert f"`{option}" in page, option
 
 
@@ -75,8 +75,8 @@ def test_multi_machine_quickstart_has_a_valid_config_and_matching_addresses() ->
 
     assert via == admin == str(node.admin_url)
     assert len({admin, *others}) == len(node.initial_cluster)
-    assert node.admin_listen == node.admin_url.address
-    assert not node.admin_listen.is_loopback
+    assert node.admin_listen_address == node.admin_url.address
+    assert not node.admin_listen_address.is_loopback
     assert list(node.warnings()) == []
 
 

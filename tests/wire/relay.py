@@ -13,7 +13,7 @@ from functools import partial
 
 import trio
 
-from kingbus.accounts.users import FailedLogins, new_user, stored_user
+from kingbus.accounts.users import FailedLogins, new_user, user_from_stored_record
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
 from kingbus.inputs.addresses import Address
@@ -35,7 +35,7 @@ KEY = auth.PrivateKey.generate()
 PASSWORD = "hunter2"
 USERS = tuple(
     replace(
-        stored_user(new_user(name, PASSWORD, ("replication", "monitor"))),
+        user_from_stored_record(new_user(name, PASSWORD, ("replication", "monitor"))),
         fast_digest=None,  # a server knows it after a full login only
     )
     for name in ("repl", "kb")

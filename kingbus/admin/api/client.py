@@ -17,21 +17,21 @@ from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained
 from kingbus.admin.api.codes import code_in
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST
-from kingbus.inputs.reasons import connection_failure
-from kingbus.inputs.values import quoted
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
+from kingbus.inputs.reasons import describe_connection_failure
+from kingbus.inputs.values import quote_unless_password
 from kingbus.security.secrets import Secret
 
 CONNECT_SECONDS_MAX = 5.0
 
-_UNKNOWN_HINT = "the outcome is unknown: check it, or repeat the command"
+_UNKNOWN_OUTCOME_HINT = "the outcome is unknown: check it, or repeat the command"
 _TOKEN_HINT = (
     "`kingbus login`, or name a file with a token or the NAME:PASSWORD of an account: --token-file "
     "or KINGBUS_TOKEN_FILE"
 )
 
 
-_AFTER_CONNECTING = (
+_ERRORS_AFTER_CONNECTING = (
     httpx.ReadTimeout,
     httpx.WriteTimeout,
     httpx.ReadError,
@@ -40,7 +40,7 @@ _AFTER_CONNECTING = (
 )
 
 
-def _import_transport() -> None:
+def _import_httpcore_without_trio() -> None:
     """Import httpcore without trio, which httpcore only needs for asynchronous clients.
 
     Importing trio takes a quarter of a command's start-up time, which matters during a failover. In
@@ -106,7 +106,7 @@ class AdminClient(RouteMethods):
         self._hint = hint
         self._token_hint = token_hint
         bearer = f"Bearer {token.reveal()}".strip().encode() if token is not None else b""
-        _import_transport()
+        _import_httpcore_without_trio()
         try:
             self._client = httpx.Client(
                 base_url=url.rstrip("/"),
@@ -118,7 +118,7 @@ class AdminClient(RouteMethods):
                 trust_env=False,
             )
         except httpx.InvalidURL:
-            message = f"{quoted(url)} is not an admin URL: write http://HOST:PORT"
+            message = f"{quote_unless_password(url)} is not an admin URL: write http://HOST:PORT"
             raise AdminApiError(message) from None
 
     def __enter__(self) -> Self:
@@ -169,7 +169,7 @@ class AdminClient(RouteMethods):
                 reply.read()
                 self._data(reply)
             for line in reply.iter_lines():
-                last = self._parse_object(line)
+                last = self._parse_json_object(line)
                 if "message" not in last:
                     take(last)
         if last.get("message") != "success":
@@ -177,17 +177,17 @@ class AdminClient(RouteMethods):
             raise AdminApiError(message, hint=last.get("hint", ""))
         return last
 
-    def _parse_object(self, text: str | bytes, *, status: int = 200) -> dict[str, Any]:
+    def _parse_json_object(self, text: str | bytes, *, status: int = 200) -> dict[str, Any]:
         """Parse a JSON object. Raises AdminApiError if the text is anything else."""
         try:
             found = json.loads(text)
         except (ValueError, RecursionError):
             found = None
         if not isinstance(found, dict):
-            raise self._foreign_reply_error(status)
+            raise self._not_kingbus_reply_error(status)
         return found
 
-    def _foreign_reply_error(self, status: int) -> AdminApiError:
+    def _not_kingbus_reply_error(self, status: int) -> AdminApiError:
         return AdminApiError(
             f"{self.url} answered with status {status}, but not like kingbus", status=status
         )
@@ -200,23 +200,23 @@ class AdminClient(RouteMethods):
         except httpx.LocalProtocolError:
             raise AdminApiError("the token has unprintable characters") from None
         except UnicodeError:
-            raise AdminApiError(f"admin API {self.url}: {IMPOSSIBLE_HOST}") from None
+            raise AdminApiError(f"admin API {self.url}: {INVALID_HOST_MESSAGE}") from None
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             if (tls_problem := explained(error, self._tls)) is not None:
                 message, hint = tls_problem
                 kind = UntrustedError if hint == LOGIN_HINT else AdminApiError
                 raise kind(f"admin API {self.url}: {message}", hint=hint) from error
-            if isinstance(error, _AFTER_CONNECTING):
+            if isinstance(error, _ERRORS_AFTER_CONNECTING):
                 is_slow = isinstance(error, httpx.TimeoutException)
                 raise NoReplyError(
                     f"admin API {self.url}: "
                     + ("no reply in time" if is_slow else "the reply was interrupted"),
-                    hint="" if method == "GET" else _UNKNOWN_HINT,
+                    hint="" if method == "GET" else _UNKNOWN_OUTCOME_HINT,
                     was_sent=True,
                     is_slow=is_slow,
                 ) from error
             raise NoReplyError(
-                f"admin API {self.url}: {connection_failure(error)}",
+                f"admin API {self.url}: {describe_connection_failure(error)}",
                 hint=self._hint,
                 was_sent=not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout),
             ) from error
@@ -227,9 +227,9 @@ class AdminClient(RouteMethods):
             return self._client.request(method, path, json=body, timeout=timeout)
 
     def _data(self, reply: httpx.Response) -> Any:
-        content = self._parse_object(reply.content, status=reply.status_code)
+        content = self._parse_json_object(reply.content, status=reply.status_code)
         if "message" not in content:
-            raise self._foreign_reply_error(reply.status_code)
+            raise self._not_kingbus_reply_error(reply.status_code)
         if reply.status_code >= 400:
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
             raise AdminApiError(

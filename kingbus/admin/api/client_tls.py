@@ -11,10 +11,10 @@ from typing import Final
 
 from kingbus.security.secrets import Secret
 
-_UNKNOWN_ISSUER: Final = frozenset({18, 19, 20, 21})
-_EXPIRED: Final = 10
-_NOT_YET_VALID: Final = 9
-_WRONG_HOST: Final = frozenset({62, 64})
+_X509_UNKNOWN_ISSUER_CODES: Final = frozenset({18, 19, 20, 21})
+_X509_EXPIRED_CODE: Final = 10
+_X509_NOT_YET_VALID_CODE: Final = 9
+_X509_WRONG_HOST_CODES: Final = frozenset({62, 64})
 """The constants above are OpenSSL's `X509_V_ERR_...` error numbers."""
 
 _CERTIFICATE_HINT: Final = "its tls.admin.client-ca, or else the cluster, must have issued it"
@@ -60,7 +60,9 @@ class ClientTls:
 
 def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
     """Return a message and a hint for a request that failed because of TLS, and otherwise None."""
-    cause = next((each for each in _causes(error) if isinstance(each, ssl.SSLError)), None)
+    cause = next(
+        (each for each in _iter_exception_chain(error) if isinstance(each, ssl.SSLError)), None
+    )
     if isinstance(cause, ssl.SSLCertVerificationError):
         return _explain_verification_error(cause, tls)
     if isinstance(cause, ssl.SSLEOFError):
@@ -84,20 +86,20 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
 def _explain_verification_error(
     error: ssl.SSLCertVerificationError, tls: ClientTls
 ) -> tuple[str, str]:
-    if error.verify_code in _UNKNOWN_ISSUER:
+    if error.verify_code in _X509_UNKNOWN_ISSUER_CODES:
         known = f"by {tls.origin}" if tls.origin else "by an authority that this system trusts"
         return f"its certificate is not signed {known}", LOGIN_HINT
-    if error.verify_code == _EXPIRED:
+    if error.verify_code == _X509_EXPIRED_CODE:
         return "its certificate has expired", "check this machine's clock"
-    if error.verify_code == _NOT_YET_VALID:
+    if error.verify_code == _X509_NOT_YET_VALID_CODE:
         return "its certificate is not valid yet", "check this machine's clock"
-    if error.verify_code in _WRONG_HOST:
+    if error.verify_code in _X509_WRONG_HOST_CODES:
         said = error.verify_message.rstrip(".")
         return f"its certificate is for another host: {said}", "use the node's admin-url"
     return f"its certificate is not valid: {error.verify_message}", ""
 
 
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
+def _iter_exception_chain(error: BaseException | None) -> Iterator[BaseException]:
     while error is not None:
         yield error
         error = error.__cause__ or error.__context__

@@ -15,6 +15,6 @@ def code_in(body: Mapping[str, Any]) -> str:
     text.
     """
     # Import this module here and not at the top, because it is slow to import and seldom needed.
-    from kingbus.health.released_texts import code_of_refusal
+    from kingbus.health.released_texts import derive_api_error_code
 
-    return str(body.get("code") or code_of_refusal(str(body.get("message", ""))))
+    return str(body.get("code") or derive_api_error_code(str(body.get("message", ""))))

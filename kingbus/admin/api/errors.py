@@ -31,13 +31,13 @@ from kingbus.recovery.plan import PlanError
 from kingbus.relay.file_content import PastEndError
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
-    InstallingError,
     PurgedWhileReadingError,
+    SnapshotInstallingError,
 )
 from kingbus.retention.purger import UnknownFileError
-from kingbus.retention.replica_tracker import AttachedError, UnknownReplicaError
-from kingbus.search.ends import EndError
-from kingbus.search.question import QuestionError
+from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
+from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.question import SearchOptionError
 from kingbus.search.times import TimeError
 from kingbus.security.secrets import KeyNotKeptError
 
@@ -133,7 +133,7 @@ def no_leader() -> UnavailableError:
     )
 
 
-_STATUS: tuple[tuple[type[KingbusError], int], ...] = (
+_HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (NotLeaderError, 503),
     (ProposalLostError, 503),
     (MembershipBusyError, 409),
@@ -151,16 +151,16 @@ _STATUS: tuple[tuple[type[KingbusError], int], ...] = (
     (UnknownMemberError, 404),
     (UnknownFileError, 404),
     (UnknownReplicaError, 404),
-    (AttachedError, 409),
+    (ReplicaStillAttachedError, 409),
     (MembershipError, 400),
     (ConfigError, 400),
     (PastEndError, 400),
     (PurgedWhileReadingError, 404),
-    (QuestionError, 400),
+    (SearchOptionError, 400),
     (TimeError, 400),
-    (EndError, 409),
+    (LogEndNotFoundError, 409),
     (StoreError, 503),
-    (InstallingError, 503),
+    (SnapshotInstallingError, 503),
     (ChannelRemovedError, 404),
     (PlanError, 409),
     (KeyNotKeptError, 503),
@@ -173,7 +173,7 @@ def status_of(error: KingbusError) -> int:
         return error.forwarded_status
     if isinstance(error, AdminError):
         return error.status
-    for kind, status in _STATUS:
+    for kind, status in _HTTP_STATUS_BY_ERROR_TYPE:
         if isinstance(error, kind):
             return status
     return 500

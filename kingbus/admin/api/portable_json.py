@@ -8,7 +8,7 @@ import json
 import math
 from typing import Any, Final
 
-from kingbus.texts import is_text
+from kingbus.texts import is_valid_utf8
 
 DEPTH_MAX: Final = 16
 """The deepest nesting that is accepted. No valid request has more than three levels."""
@@ -61,7 +61,7 @@ def fault_of_body(body: bytes) -> str:
         inner: list[Any] = []
         for value in level:
             match value:
-                case str() if not is_text(value):
+                case str() if not is_valid_utf8(value):
                     return "the body has half of a surrogate pair, which is no character"
                 case float() if not math.isfinite(value):
                     return "the body has a number that is not finite"

@@ -23,21 +23,27 @@ from pydantic import (
     model_validator,
 )
 
-from kingbus.accounts.hosts import HOST_CHARS_MAX, host_of, split_account
+from kingbus.accounts.hosts import HOST_CHARS_MAX, parse_account_host, split_account
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import LISTENER_PORT, SOURCE_PORT, Address, Url, check_host
+from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, Url, check_host
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_seconds, parse_time
-from kingbus.inputs.user_names import HAS_PASSWORD, has_password
-from kingbus.inputs.values import SOURCE_TLS_MODES, parse_choice, parse_integer, parse_list, quoted
-from kingbus.recovery.left_out import from_request
-from kingbus.recovery.plan import LEFT_OUT_MAX
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
+from kingbus.inputs.values import (
+    SOURCE_TLS_MODES,
+    parse_choice,
+    parse_integer,
+    parse_list,
+    quote_unless_password,
+)
+from kingbus.recovery.left_out import decode_gtids_from_request
+from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX
 from kingbus.search.question import transactions
 from kingbus.search.times import parse_time as parse_moment
 from kingbus.state.accounts import ANY_HOST, account_key
-from kingbus.state.backups import BACKUP_NAME
+from kingbus.state.backups import BACKUP_NAME_PATTERN
 from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS
-from kingbus.texts import UUID, matching
+from kingbus.texts import UUID, regex_validator
 
 # These are MySQL's limits. A user with a longer name or password could never log in.
 USER_CHARACTERS_MAX = 32
@@ -69,7 +75,7 @@ def time_text(seconds: float | None) -> str | None:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def _host_port(value: object, info: ValidationInfo, *, listens: bool = False) -> str:
+def _validate_host_port(value: object, info: ValidationInfo, *, listens: bool = False) -> str:
     """Validate and normalise a `host:port` value.
 
     The validation context, if any, lists addresses that are already stored. Their host names are
@@ -78,18 +84,18 @@ def _host_port(value: object, info: ValidationInfo, *, listens: bool = False) ->
     if not isinstance(value, str):
         raise ValueError("must be host:port")  # noqa: TRY004 - pydantic collects ValueErrors
     try:
-        port = LISTENER_PORT if listens else SOURCE_PORT
+        port = DEFAULT_LISTENER_PORT if listens else SOURCE_PORT
         address = Address.entered(value, port=port, listens=listens)
         if value not in (info.context or ()):
             check_host(address.host)
     except ValueError as error:
-        raise ValueError(f"must be host:port ({quoted(value)}: {error})") from None
+        raise ValueError(f"must be host:port ({quote_unless_password(value)}: {error})") from None
     if address.port == 0:
-        raise ValueError(f"must be host:port ({quoted(value)}: needs a port)")
+        raise ValueError(f"must be host:port ({quote_unless_password(value)}: needs a port)")
     return str(address)
 
 
-def _url(
+def _validate_url(
     value: object, *, wildcard: bool = False, secure: bool = False, stored: bool = False
 ) -> str:
     if not isinstance(value, str):
@@ -99,11 +105,11 @@ def _url(
         if not stored:
             check_host(url.address.host)
     except ValueError as error:
-        raise ValueError(f"{quoted(value)}: {error}") from None
+        raise ValueError(f"{quote_unless_password(value)}: {error}") from None
     return str(url)
 
 
-def _gtid(value: str) -> str:
+def _validate_single_gtid(value: str) -> str:
     try:
         transactions(value)
     except KingbusError as error:
@@ -111,24 +117,24 @@ def _gtid(value: str) -> str:
     return value
 
 
-def _gtids(value: str) -> str:
+def _validate_gtid_set(value: str) -> str:
     try:
-        from_request([value])
+        decode_gtids_from_request([value])
     except KingbusError as error:
         raise ValueError(str(error)) from None
     return value
 
 
-HostPort = Annotated[str, BeforeValidator(_host_port)]
-ListenAddress = Annotated[str, BeforeValidator(partial(_host_port, listens=True))]
-HttpUrl = Annotated[str, BeforeValidator(_url)]
-AdminUrl = Annotated[str, BeforeValidator(partial(_url, secure=True))]
-StoredUrl = Annotated[str, BeforeValidator(partial(_url, stored=True))]
-JoinUrl = Annotated[str, BeforeValidator(partial(_url, wildcard=True))]
+HostPort = Annotated[str, BeforeValidator(_validate_host_port)]
+ListenAddress = Annotated[str, BeforeValidator(partial(_validate_host_port, listens=True))]
+HttpUrl = Annotated[str, BeforeValidator(_validate_url)]
+AdminUrl = Annotated[str, BeforeValidator(partial(_validate_url, secure=True))]
+StoredUrl = Annotated[str, BeforeValidator(partial(_validate_url, stored=True))]
+JoinUrl = Annotated[str, BeforeValidator(partial(_validate_url, wildcard=True))]
 # These validators accept the configuration file's spellings as well as plain JSON values.
-_INTEGER = BeforeValidator(parse_integer)
-_SECONDS = BeforeValidator(parse_seconds)
-_LIST = BeforeValidator(parse_list)
+_INTEGER_VALIDATOR = BeforeValidator(parse_integer)
+_DURATION_VALIDATOR = BeforeValidator(parse_seconds)
+_LIST_VALIDATOR = BeforeValidator(parse_list)
 
 
 class Body(BaseModel):
@@ -277,7 +283,9 @@ class OfChannel(Body):
 class AddChannel(Body):
     """A request to add a channel for another source."""
 
-    name: Annotated[str, AfterValidator(matching(CHANNEL_NAME.pattern, CHANNEL_NAME_IN_WORDS))]
+    name: Annotated[
+        str, AfterValidator(regex_validator(CHANNEL_NAME.pattern, CHANNEL_NAME_IN_WORDS))
+    ]
 
 
 class RemoveChannel(AddChannel):
@@ -299,18 +307,18 @@ class BindUser(Body):
 
 
 RoleName = Literal["read", "replication", "operate", "admin"]
-_USER_NAME = rf"[A-Za-z0-9_.@-]{{1,{USER_CHARACTERS_MAX}}}"
+_USER_NAME_PATTERN = rf"[A-Za-z0-9_.@-]{{1,{USER_CHARACTERS_MAX}}}"
 _ACCOUNT_CHARACTERS_MAX = 2 * USER_CHARACTERS_MAX + HOST_CHARS_MAX + len("''@''")
 AccountHost = Annotated[
     str,
     Field(min_length=1, max_length=HOST_CHARS_MAX),
-    AfterValidator(lambda text: host_of(text).text),
+    AfterValidator(lambda text: parse_account_host(text).text),
 ]
 UserName = Annotated[
     str,
     AfterValidator(
-        matching(
-            _USER_NAME,
+        regex_validator(
+            _USER_NAME_PATTERN,
             f"1 to {USER_CHARACTERS_MAX} letters (a to z), digits and _ . @ -",
         )
     ),
@@ -318,7 +326,7 @@ UserName = Annotated[
 Password = Annotated[str, Field(min_length=1, max_length=PASSWORD_CHARACTERS_MAX)]
 
 
-def _tables(value: object) -> object:
+def _parse_table_patterns(value: object) -> object:
     if isinstance(value, str):
         return list(TablePatterns.parse(value).texts)
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
@@ -326,7 +334,7 @@ def _tables(value: object) -> object:
     return value
 
 
-Tables = Annotated[list[str], BeforeValidator(_tables)]
+Tables = Annotated[list[str], BeforeValidator(_parse_table_patterns)]
 
 
 class CaptureOptions(Body):
@@ -339,7 +347,7 @@ class CaptureOptions(Body):
     @model_validator(mode="after")
     def _has_queries_password(self) -> Self:
         if has_password(self.queries_as or "", None):
-            raise ValueError(f"queries_as {HAS_PASSWORD}")
+            raise ValueError(f"queries_as {PASSWORD_IN_NAME_MESSAGE}")
         if self.queries_as is not None and self.queries_password is None:
             raise ValueError("queries_as needs queries_password")
         return self
@@ -365,7 +373,7 @@ class CreateUser(CaptureOptions, OfChannel):
         if not isinstance(body, dict) or body.get("host") is not None:
             return body
         name = body.get("name")
-        if isinstance(name, str) and not re.fullmatch(_USER_NAME, name):
+        if isinstance(name, str) and not re.fullmatch(_USER_NAME_PATTERN, name):
             account = split_account(name)
             if account is not None:
                 return {**body, "name": account[0], "host": account[1]}
@@ -412,17 +420,17 @@ class SourceSettings(OfChannel):
     """The settings of a source, except TLS."""
 
     mysql_addr: HostPort | None = None
-    mysql_addrs: Annotated[list[HostPort], Field(max_length=ADDRESSES_MAX), _LIST] = []
+    mysql_addrs: Annotated[list[HostPort], Field(max_length=ADDRESSES_MAX), _LIST_VALIDATOR] = []
     mysql_user: Annotated[str, Field(max_length=USER_CHARACTERS_MAX)] = ""
     mysql_password: Annotated[str | None, Field(max_length=PASSWORD_CHARACTERS_MAX)] = None
     semi_sync: StrictBool = False
-    syncer_id: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER] = 0
-    syncer_uuid: Annotated[str, AfterValidator(matching(rf"|{UUID}", "a UUID"))] = ""
+    syncer_id: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER_VALIDATOR] = 0
+    syncer_uuid: Annotated[str, AfterValidator(regex_validator(rf"|{UUID}", "a UUID"))] = ""
     start_from: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
     flavor: Literal["", "mysql", "mariadb"] = ""
     mode: Literal["", "gtid", "position"] = ""
     compression: Literal["", "none", "zlib", "zstd"] = ""
-    connect_timeout: Annotated[StrictInt, Field(ge=1, le=3600), _SECONDS] | None = None
+    connect_timeout: Annotated[StrictInt, Field(ge=1, le=3600), _DURATION_VALIDATOR] | None = None
     follow: Literal["auto", "primary", "secondary", "any"] | None = None
 
     @model_validator(mode="after")
@@ -430,7 +438,7 @@ class SourceSettings(OfChannel):
         # A validation context means that these settings were merged with the stored source. The
         # stored user name comes without its password, so this check does not apply.
         if info.context is None and has_password(self.mysql_user, self.mysql_password):
-            raise ValueError(f"mysql_user {HAS_PASSWORD}")
+            raise ValueError(f"mysql_user {PASSWORD_IN_NAME_MESSAGE}")
         return self
 
     @property
@@ -470,7 +478,7 @@ class RotateAuthority(Body):
     changes. With `force`, the authority is replaced even if this invalidates client certificates.
     """
 
-    generation: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER] = 0
+    generation: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER_VALIDATOR] = 0
     force: bool = False
 
 
@@ -482,7 +490,7 @@ class IssueCertificate(Body):
 
     name: CertificateName
     public_key: Annotated[str, Field(max_length=4096)]
-    ttl: Annotated[StrictInt, Field(ge=60, le=CERTIFICATE_SECONDS_MAX), _SECONDS] = (
+    ttl: Annotated[StrictInt, Field(ge=60, le=CERTIFICATE_SECONDS_MAX), _DURATION_VALIDATOR] = (
         CERTIFICATE_SECONDS
     )
 
@@ -735,20 +743,20 @@ class ChangeApprovals(OfChannel):
     stores_list: bool = False
 
 
-def _tls_option(name: str) -> str:
+def _validate_tls_option_name(name: str) -> str:
     # Check the option's name strictly, because it becomes part of an SQL statement.
     if not re.fullmatch(r"(SSL|TLS)[A-Z_]{0,40}", name):
         raise ValueError("must be the name of a TLS option, such as SSL_CA")
     return name
 
 
-_TlsOption = Annotated[str, AfterValidator(_tls_option)]
+_TlsOption = Annotated[str, AfterValidator(_validate_tls_option_name)]
 _TlsValue = Annotated[str, Field(max_length=512)]
 
 
-_Identity = Annotated[str, Field(pattern=r"^[0-9a-z-]{1,100}$")]
-_Reason = Annotated[str, Field(max_length=4000)]
-_Settings = Annotated[str, Field(max_length=255)]
+_ServerIdentity = Annotated[str, Field(pattern=r"^[0-9a-z-]{1,100}$")]
+_ReasonText = Annotated[str, Field(max_length=4000)]
+_SettingsText = Annotated[str, Field(max_length=255)]
 
 
 class EditInstance(NameInstance):
@@ -758,7 +766,7 @@ class EditInstance(NameInstance):
     sent at the end of a seed, and says why the server that was copied is suspect.
     """
 
-    identity: _Identity | None = None
+    identity: _ServerIdentity | None = None
     role: Literal["replica", "seeding"] | None = None
     may_promote: bool | None = None
     tls: Annotated[dict[_TlsOption, _TlsValue], Field(max_length=16)] | None = None
@@ -768,7 +776,7 @@ class EditInstance(NameInstance):
     awaits_opening: bool | None = None
     priority: Annotated[int, Field(ge=0, le=100)] | None = None
     if_role: Annotated[str, Field(max_length=20)] = ""
-    inherits: _Reason = ""
+    inherits: _ReasonText = ""
 
 
 class ServerSighting(OfChannel):
@@ -780,11 +788,11 @@ class ServerSighting(OfChannel):
     """
 
     address: HostPort
-    identity: _Identity
+    identity: _ServerIdentity
     started: Annotated[int, Field(ge=0, lt=1 << 63)]
-    lax_flushing: _Settings = ""
-    omissions: _Settings | None = None
-    binlog: _Settings = ""
+    lax_flushing: _SettingsText = ""
+    omissions: _SettingsText | None = None
+    binlog: _SettingsText = ""
     shutdown: Literal["orderly", "last-orderly", "crash", "unproven"] | None = None
 
 
@@ -795,10 +803,10 @@ class RecordVerification(OfChannel):
     true if every table was compared.
     """
 
-    identity: _Identity
-    against: _Identity
+    identity: _ServerIdentity
+    against: _ServerIdentity
     suspect_number: Annotated[int, Field(ge=0, lt=1 << 63)] = 0
-    difference: _Reason = ""
+    difference: _ReasonText = ""
     is_complete: bool = False
 
 
@@ -900,13 +908,13 @@ class ForgetCandidate(OfChannel):
     mysql_addr: HostPort
 
 
-def _backup_name(value: object) -> str:
-    if not isinstance(value, str) or not BACKUP_NAME.fullmatch(value):
+def _validate_backup_name(value: object) -> str:
+    if not isinstance(value, str) or not BACKUP_NAME_PATTERN.fullmatch(value):
         raise ValueError("must be 1 to 64 letters, digits and ._:@/+- without spaces")
     return value
 
 
-BackupName = Annotated[str, BeforeValidator(_backup_name)]
+BackupName = Annotated[str, BeforeValidator(_validate_backup_name)]
 
 
 class NoteBackup(Body):
@@ -939,7 +947,9 @@ class CreateToken(Body):
     """
 
     learner: StrictBool = False
-    ttl: Annotated[StrictInt, Field(ge=1, le=TOKEN_SECONDS_MAX), _SECONDS] = TOKEN_SECONDS
+    ttl: Annotated[StrictInt, Field(ge=1, le=TOKEN_SECONDS_MAX), _DURATION_VALIDATOR] = (
+        TOKEN_SECONDS
+    )
     secret_hash: Annotated[str, Field(pattern=r"^([0-9a-f]{64})?$")] = ""
 
 
@@ -990,7 +1000,7 @@ class StartServer(OfChannel):
     @model_validator(mode="after")
     def _has_only_a_name(self) -> Self:
         if has_password(self.user, self.password):
-            raise ValueError(f"user {HAS_PASSWORD}")
+            raise ValueError(f"user {PASSWORD_IN_NAME_MESSAGE}")
         return self
 
 
@@ -1000,11 +1010,11 @@ class BeginRecovery(OfChannel):
     The end is right `before` or `after` one transaction, or at the time `until` (UTC by default).
     """
 
-    before: Annotated[str | None, AfterValidator(_gtid)] = None
-    after: Annotated[str | None, AfterValidator(_gtid)] = None
+    before: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
+    after: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
     until: str | None = None
-    without: list[Annotated[str, AfterValidator(_gtids)]] = Field(
-        default_factory=list, max_length=LEFT_OUT_MAX
+    without: list[Annotated[str, AfterValidator(_validate_gtid_set)]] = Field(
+        default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX
     )
     """The GTID sets of the transactions that the restored server skips by itself, although the
     relay's binary log has them.

@@ -18,8 +18,10 @@ from kingbus.security.secrets import Secret
 
 SECRET_BYTES: Final = 16
 ID_DIGITS: Final = 8
-_PREFIX: Final = "kbjoin"
-_TEXT: Final = re.compile(rf"{_PREFIX}1_([0-9a-f]{{64}})_([0-9a-f]{{{2 * SECRET_BYTES}}})")
+_JOIN_TOKEN_PREFIX: Final = "kbjoin"
+_JOIN_TOKEN_PATTERN: Final = re.compile(
+    rf"{_JOIN_TOKEN_PREFIX}1_([0-9a-f]{{64}})_([0-9a-f]{{{2 * SECRET_BYTES}}})"
+)
 
 
 class MalformedTokenError(KingbusError):
@@ -40,9 +42,13 @@ class TokenText:
         """Parse a join token. Raises MalformedTokenError, whose message does not reveal the
         text.
         """
-        found = _TEXT.fullmatch(text.strip())
+        found = _JOIN_TOKEN_PATTERN.fullmatch(text.strip())
         if found is None:
-            what = "a whole join token" if text.strip().startswith(_PREFIX) else "a join token"
+            what = (
+                "a whole join token"
+                if text.strip().startswith(_JOIN_TOKEN_PREFIX)
+                else "a join token"
+            )
             raise MalformedTokenError(f"this is not {what}")
         return cls(fingerprint=found[1], secret=Secret(found[2]))
 
@@ -53,7 +59,7 @@ class TokenText:
 
     def reveal(self) -> str:
         """Return the token's full text, including the secret."""
-        return f"{_PREFIX}1_{self.fingerprint}_{self.secret.reveal()}"
+        return f"{_JOIN_TOKEN_PREFIX}1_{self.fingerprint}_{self.secret.reveal()}"
 
 
 def new_secret() -> Secret:

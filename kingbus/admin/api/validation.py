@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, ValidationError
 
 from kingbus.admin.api.errors import BadRequestError
-from kingbus.inputs.reasons import invalid_value
+from kingbus.inputs.reasons import describe_invalid_value
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -32,7 +32,7 @@ def sentence(details: Any) -> str:
             case "model_attributes_type" | "dict_type" | "model_type":
                 reason = "must be a JSON object"
             case _:
-                reason = invalid_value(detail)
+                reason = describe_invalid_value(detail)
         # Leave out the field name for an error that concerns several fields, because its text
         # already names them.
         together = detail["type"] == "value_error" and not location

@@ -12,7 +12,7 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -24,10 +24,10 @@ from kingbus.pb.command_pb2 import Command, UserChanges
 from kingbus.relay.relays import Relays
 from kingbus.retention.purger import Purger
 from kingbus.state.configuration import CHANNELS_MAX
-from kingbus.state.contents import copy_of
-from kingbus.texts import and_more
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.texts import and_more_suffix
 
-DETACHING_SECONDS: Final = 2.0
+REPLICA_DETACH_WAIT_SECONDS: Final = 2.0
 """How long a channel's removal waits for replicas to detach, because a replica that was just
 stopped may still be listed for a moment.
 """
@@ -91,13 +91,15 @@ class ChannelOperations:
         async with self._lock:
             state = self._relays.state
             if name not in state.channels:
-                number = state.last_channel + 1
+                number = state.highest_channel_number + 1
                 if len(state.channels) >= CHANNELS_MAX:
                     raise ConflictError(
                         f"there are already {CHANNELS_MAX} channels, which is the limit",
                         hint="remove an unused one: kingbus channel remove NAME",
                     )
-                await self._propose(Command(channel=ChannelRecord(number=number, name=name)))
+                await self._propose_and_wait(
+                    Command(channel=ChannelRecord(number=number, name=name))
+                )
                 _log.info("channel added", channel=name, number=number)
             if name not in state.channels:
                 raise UnavailableError("the channel was not added", hint="repeating is safe")
@@ -135,12 +137,12 @@ class ChannelOperations:
                 )
             if request.name and request.name not in state.channels:
                 raise NotFoundError(f"no such channel: {request.name}", hint="kingbus channel list")
-            bound = [copy_of(user) for user in stored]
+            bound = [copy_protobuf_message(user) for user in stored]
             for user in bound:
                 user.channel = state.channels.get(request.name, 0)
             if bound != stored:
-                self._users.check_options(bound)
-                await self._propose(Command(user_changes=UserChanges(users=bound)))
+                self._users.check_capture_options(bound)
+                await self._propose_and_wait(Command(user_changes=UserChanges(users=bound)))
                 _log.info("user bound", user=request.user, channel=request.name)
         return ""
 
@@ -153,7 +155,7 @@ class ChannelOperations:
         "members. Refused while replicas are attached to it, unless `force` is true: then they "
         "stop with an error.",
         reply_from=list_channels,
-        repeat=Repeat(refused=404),
+        repeat=RepeatedRequestRule(refused=404),
     )
     async def remove(self, request: schema.RemoveChannel) -> list[dict[str, Any]]:
         """Remove a channel with everything that belongs to it, on all members.
@@ -168,26 +170,28 @@ class ChannelOperations:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
             if not request.force:
                 await self._check_no_replicas(name, number)
-            await self._propose(Command(channel_removal=ChannelRecord(number=number, name=name)))
+            await self._propose_and_wait(
+                Command(channel_removal=ChannelRecord(number=number, name=name))
+            )
             _log.info("channel removed", channel=name, number=number)
         return self._channels()
 
     async def _check_no_replicas(self, name: str, number: int) -> None:
-        attached = await self._purger.replicas.replicas_now(
+        attached = await self._purger.replicas.fetch_attached_replicas(
             number
         )  # Listing the replicas of all nodes takes seconds if one node hangs.
-        deadline = trio.current_time() + DETACHING_SECONDS
+        deadline = trio.current_time() + REPLICA_DETACH_WAIT_SECONDS
         while attached:
             if trio.current_time() >= deadline:
                 more = len(attached) - LISTED_REPLICAS_MAX
-                shown = ", ".join(attached[:LISTED_REPLICAS_MAX]) + and_more(more)
+                shown = ", ".join(attached[:LISTED_REPLICAS_MAX]) + and_more_suffix(more)
                 raise ConflictError(
                     f"replicas are attached to channel {name}: {shown}",
                     hint="stop them first, or end them with an error: "
                     f"kingbus channel remove {name} --force",
                 )
-            await trio.sleep(DETACHING_SECONDS / 10)
-            attached = await self._purger.replicas.replicas_now(number)
+            await trio.sleep(REPLICA_DETACH_WAIT_SECONDS / 10)
+            attached = await self._purger.replicas.fetch_attached_replicas(number)
 
-    async def _propose(self, command: Command) -> None:
+    async def _propose_and_wait(self, command: Command) -> None:
         await propose(self._node, self._relays.state, command)

@@ -14,10 +14,10 @@ from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.source.monitor.safety import known_loss
 from kingbus.source.receiver import Receiver
 
-SOURCE_STATUS: Final = "/binlog/syncer/status"
-WITHOUT_SETS: Final = {"gtids": False}
-"""The request body with which a member asks for `SOURCE_STATUS` without GTID sets, which may be too
-long for a call between members.
+SOURCE_STATUS_PATH: Final = "/binlog/syncer/status"
+BODY_WITHOUT_GTID_SETS: Final = {"gtids": False}
+"""The request body with which a member asks for `SOURCE_STATUS_PATH` without GTID sets, which may
+be too long for a call between members.
 """
 
 
@@ -33,14 +33,14 @@ class LeaderStatus:
     guards: Guards
     instances: Instances
 
-    @LeaderCall("GET", SOURCE_STATUS)
+    @LeaderCall("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
         """Return the status of replication from the source, with the problems of the recorded
         database servers and of the guards (the automatic failover processes).
         """
         state, status = self.relay.state, self.receiver.status()
-        with_sets = body != WITHOUT_SETS
-        found = views.syncer_status(state, status, self.identity, with_sets=with_sets)
+        with_sets = body != BODY_WITHOUT_GTID_SETS
+        found = views.describe_receiver_status(state, status, self.identity, with_sets=with_sets)
         found.keeps_instances = self.receiver.records.keeps_instances
         found.differing = sorted(self.receiver.records.differing())
         found.keeps_promotions = self.receiver.records.keeps_promotions

@@ -14,31 +14,31 @@ import trio
 from kingbus.accounts.users import (
     ADMIN,
     REPLICATION,
-    fast_digest_of,
     has_password,
+    long_password_warning,
     new_user,
-    password_warning,
+    stored_fast_auth_digest,
 )
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.users.capture import has_options
-from kingbus.admin.users.plan import users_at
+from kingbus.admin.users.capture import has_capture_options
+from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.replicas.nodes.neighbours import Neighbours
+from kingbus.replicas.nodes.neighbours import ReplicaLocations
 from kingbus.replicas.proxy.source_access import SourceAccess
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import sql_string
+from kingbus.texts import quote_sql_string
 
 _log = get_logger("admin")
 
 
-OWN_USERS_MAX: Final = 15
+LISTENER_USERS_MAX: Final = 15
 """The most users that a node's listener for replicas keeps from earlier `server start` commands."""
 
 
@@ -57,7 +57,7 @@ class ListenerControl:
         store: Callable[[ServerConfig], Awaitable[None]],
         runner: Runner,
         users: Callable[[], Mapping[str, User]],
-        neighbours: Neighbours | None = None,
+        neighbours: ReplicaLocations | None = None,
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         """Set up the control for the port on which `server` accepts replicas.
@@ -119,24 +119,24 @@ class ListenerControl:
         requested = Address.parse(address)
         async with self._lock:
             before = self._server.address
-            config = await self._config(address, user, password, admin=admin)
+            config = await self._build_listener_config(address, user, password, admin=admin)
             # A port that is already open keeps the stored password until the new one is stored. A
             # new port gets the new users before it opens.
             opens = before != requested
             try:
                 if opens:
-                    self._set_users(config)
-                    await self._bind(requested)
+                    self._apply_users_of_config(config)
+                    await self._bind_address(requested)
                 if config != self.stored:
                     await self._store(config)
             except BaseException:
                 # Undo the bind even after a cancellation, because a listener that is not stored
                 # must not stay open.
                 with trio.CancelScope(shield=True):
-                    await self._restore(before)
+                    await self._restore_previous_address(before)
                 self.apply_users()
                 raise
-            self._set_users(config)
+            self._apply_users_of_config(config)
             self._pending = None
 
     @property
@@ -150,21 +150,21 @@ class ListenerControl:
         dumps.
         """
         if self._neighbours is None:
-            await self._close()
+            await self._store_stopped_and_close()
             return
         channel = self._state().channel
         try:
-            await self._neighbours.send_away([channel])
-            await self._close()
+            await self._neighbours.move_replicas_away([channel])
+            await self._store_stopped_and_close()
         finally:
             self._neighbours.stay(channel)
 
-    async def _close(self) -> None:
+    async def _store_stopped_and_close(self) -> None:
         async with self._lock:
             self._pending = None
             stored = self.stored
             if stored is not None and stored.started:
-                config = copy_of(stored)
+                config = copy_protobuf_message(stored)
                 config.started = False
                 await self._store(config)
             await self._server.stop()
@@ -193,7 +193,7 @@ class ListenerControl:
                 if self._server.is_running:
                     await self._server.stop()
                 return
-            self._set_users(stored)
+            self._apply_users_of_config(stored)
             await self._server.start(Address.parse(stored.address))
 
     async def open(self, address: Address, user: str, password: str) -> None:
@@ -206,8 +206,8 @@ class ListenerControl:
         # the following steps.
         is_first = self.stored is None
         async with self._lock:
-            pending = await self._config(str(address), user, password)
-            self._set_users(pending)
+            pending = await self._build_listener_config(str(address), user, password)
+            self._apply_users_of_config(pending)
             await self._server.start(address)
             self._pending = pending
             self._is_provisional = is_first
@@ -217,9 +217,9 @@ class ListenerControl:
         later.
         """
         async with self._lock:
-            pending = copy_of(self.stored or ServerConfig())
+            pending = copy_protobuf_message(self.stored or ServerConfig())
             pending.started, pending.address = True, str(address)
-            self._set_users(pending)
+            self._apply_users_of_config(pending)
             await self._server.start(address)
             self._pending = pending
 
@@ -229,7 +229,7 @@ class ListenerControl:
         Raises NotFoundError if there is no such user, and BadRequestError for an unusable password.
         """
         async with self._lock:
-            config = copy_of(self.stored or ServerConfig())
+            config = copy_protobuf_message(self.stored or ServerConfig())
             user = next((each for each in config.users if each.name == name), None)
             if user is None:
                 raise NotFoundError(f"{name} is not a user of this node's listener")
@@ -239,7 +239,7 @@ class ListenerControl:
             made.ClearField("rights")
             user.MergeFrom(made)
             await self._store(config)
-            self._set_users(config)
+            self._apply_users_of_config(config)
 
     async def settle(self) -> None:
         """Store the configuration with which the port for replicas was opened at startup, and then
@@ -261,13 +261,13 @@ class ListenerControl:
                 self._pending = None
         await self.reconcile()
 
-    async def _bind(self, address: Address) -> None:
+    async def _bind_address(self, address: Address) -> None:
         try:
             await self._server.start(address)
         except KingbusError as error:
             raise ConflictError(str(error)) from error
 
-    async def _restore(self, before: Address | None) -> None:
+    async def _restore_previous_address(self, before: Address | None) -> None:
         try:
             if before is None:
                 await self._server.stop()
@@ -276,7 +276,7 @@ class ListenerControl:
         except KingbusError as error:
             _log.error("listener lost", address=str(before), reason=str(error))
 
-    async def _config(
+    async def _build_listener_config(
         self, address: str, user: str, password: str, *, admin: bool = False
     ) -> ServerConfig:
         """Build the listener's configuration for the log.
@@ -288,22 +288,24 @@ class ListenerControl:
         users = [each for each in earlier if each.name == user]
         required = [each.require for each in users if each.HasField("require")]
         others = [each for each in earlier if each.name != user]
-        if len(others) >= OWN_USERS_MAX:
+        if len(others) >= LISTENER_USERS_MAX:
             raise ConflictError(
                 f"the listener has {len(others)} other users of its own",
                 hint="remove one that no replica needs, in SQL: "
-                f"DROP USER {sql_string(others[-1].name)}",
+                f"DROP USER {quote_sql_string(others[-1].name)}",
             )
         rights = (REPLICATION, ADMIN) if admin else (REPLICATION,)
-        if users and (tuple(users[0].rights) != rights or fast_digest_of(users[0]) is None):
+        if users and (
+            tuple(users[0].rights) != rights or stored_fast_auth_digest(users[0]) is None
+        ):
             # Create the user anew if the rights changed, or if an earlier version stored the user
             # without a digest.
             users = []
-        if has_options(self._cluster_users().get(user, User())):
+        if has_capture_options(self._cluster_users().get(user, User())):
             _log.warning("the cluster's user of this name replaces the listener's", user=user)
         elif user in self._cluster_users():
             _log.warning("the listener's user replaces the cluster's user of this name", user=user)
-        if warning := password_warning(user, password):
+        if warning := long_password_warning(user, password):
             _log.warning(warning)
         if not users or not await self._runner(has_password, users[0], password):
             users = [await self._new_user(user, password, rights)]
@@ -323,7 +325,7 @@ class ListenerControl:
         except KingbusError as error:
             raise BadRequestError(f"password: {error}") from error
 
-    def own_user(self, name: str) -> User | None:
+    def find_listener_user(self, name: str) -> User | None:
         """Return the stored user of this name that the listener was started with, or None."""
         users = self.stored.users if self.stored is not None else ()
         return next((each for each in users if each.name == name), None)
@@ -338,9 +340,9 @@ class ListenerControl:
         """Update the accounts that the binlog server accepts, from the users that the Raft log
         currently has.
         """
-        self._apply(self.own_users)
+        self._apply_merged_users(self.own_users)
 
-    def follow_users(self) -> None:
+    def apply_users_if_changed(self) -> None:
         """Update the binlog server's accounts if the stored users have changed, so that a login
         need not wait for the next `reconcile`.
         """
@@ -349,11 +351,13 @@ class ListenerControl:
         # lock may have set users that are not stored yet.
         present = own if self._lock.locked() else list(self.own_users)
         if users is not self._cluster_users() or present != own:
-            self._apply(present)
+            self._apply_merged_users(present)
 
-    def _set_users(self, config: ServerConfig) -> None:
-        self._apply(config.users)
+    def _apply_users_of_config(self, config: ServerConfig) -> None:
+        self._apply_merged_users(config.users)
 
-    def _apply(self, own: Sequence[User]) -> None:
+    def _apply_merged_users(self, own: Sequence[User]) -> None:
         self._applied = self._cluster_users(), list(own)
-        self._server.set_users(users_at(self._cluster_users(), own, self._state().channel))
+        self._server.set_users(
+            list_users_for_listener(self._cluster_users(), own, self._state().channel)
+        )

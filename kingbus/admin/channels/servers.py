@@ -14,16 +14,16 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     Call,
     ChannelName,
     LeaderCall,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.users.capture import check_unshadowed
+from kingbus.admin.users.capture import check_no_listener_user_clash
 from kingbus.admin.users.changes import UserOperations
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig
@@ -31,10 +31,10 @@ from kingbus.relay.newest import newest_transaction
 from kingbus.relay.relays import Relays
 from kingbus.state.accounts import ANY_HOST
 
-SET_SERVER: Final = "/internal/server"
+SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 
 
-class ServerRecords:
+class ListenerConfigStore:
     """Stores the configuration of the members' listeners in the log."""
 
     def __init__(self, *, node: RaftDriver, relays: Relays, forward: Forward) -> None:
@@ -44,9 +44,9 @@ class ServerRecords:
 
     async def store(self, config: ServerConfig) -> None:
         """Replicate a listener's configuration, and wait until it is applied here."""
-        await self._forward("PUT", SET_SERVER, config)
+        await self._forward("PUT", SET_LISTENER_CONFIG_PATH, config)
 
-    @LeaderCall("PUT", SET_SERVER)
+    @LeaderCall("PUT", SET_LISTENER_CONFIG_PATH)
     async def set_server(self, body: object) -> str:
         """Store the configuration of a member's listener."""
         config = unpacked(body, ServerConfig())
@@ -78,17 +78,19 @@ class ServerOperations:
         "/binlog/server/start",
         role=Role.OPERATE,
         summary="Listen for replicas on this node",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
     )
     async def start(self, request: schema.StartServer, call: Call) -> str:
         """Bind the listener's port on this node, and then replicate the configuration."""
-        await self._check_user(request, call.caller)
-        check_unshadowed(self._relays.state.users.values(), request.user)
-        listener = (await self._present_channel(request.channel)).listener
+        await self._check_listener_user_allowed(request, call.caller)
+        check_no_listener_user_clash(self._relays.state.users.values(), request.user)
+        listener = (await self._get_channel_after_catch_up(request.channel)).listener
         await listener.start(request.addr, request.user, request.password, admin=request.admin)
         return ""
 
-    async def _check_user(self, request: schema.StartServer, caller: Caller) -> None:
+    async def _check_listener_user_allowed(
+        self, request: schema.StartServer, caller: Caller
+    ) -> None:
         """Raise ForbiddenError if the listener's user would exceed the caller's rights."""
         if caller.role < Role.ADMIN:
             if request.admin:
@@ -96,7 +98,7 @@ class ServerOperations:
                     "only an administrator can give a listener's user the admin right",
                     hint="omit `admin`",
                 )
-            if self._users.administers(request.user):
+            if self._users.has_admin_named(request.user):
                 # Refuse an administrator's name, because on this node the listener's own user would
                 # take precedence over the administrator.
                 raise ForbiddenError(
@@ -105,13 +107,15 @@ class ServerOperations:
         # Refuse to hide a cluster-wide user if the caller is no administrator or is bound to a
         # channel. Such callers cannot list the cluster's users, so they would not notice the
         # conflict.
-        if (caller.role < Role.ADMIN or caller.channel) and await self._replaces_user(request):
+        if (caller.role < Role.ADMIN or caller.channel) and await self._would_shadow_cluster_user(
+            request
+        ):
             raise ForbiddenError(
                 f"the listener's user would replace the cluster's user {request.user} at this node",
                 hint="start it with another user",
             )
 
-    async def _replaces_user(self, request: schema.StartServer) -> bool:
+    async def _would_shadow_cluster_user(self, request: schema.StartServer) -> bool:
         """Return whether the listener's user would newly take precedence over a cluster user of
         that name.
         """
@@ -126,14 +130,14 @@ class ServerOperations:
         role=Role.OPERATE,
         summary="Stop listening on this node",
         body_is_optional=True,
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
     )
     async def stop(self, request: schema.OfChannel) -> str:
         """Close the listener and its dumps; it stays closed over restarts."""
-        await (await self._present_channel(request.channel)).listener.stop()
+        await (await self._get_channel_after_catch_up(request.channel)).listener.stop()
         return ""
 
-    async def _present_channel(self, name: str) -> Channel:
+    async def _get_channel_after_catch_up(self, name: str) -> Channel:
         """Look up a channel after this node has applied the latest Raft log entries, because
         another node may just have added or removed the channel.
         """
@@ -152,7 +156,7 @@ class ServerOperations:
     )
     async def status(self, channel: ChannelName = "") -> replies.ServerStatusData:
         of = self._channel(channel)
-        shown = views.server_status(
+        shown = views.describe_listener_status(
             of.relay.state,
             of.relay.state.servers.get(self._node.status().member_id),
             running=of.listener.is_running,
@@ -188,7 +192,7 @@ class ServerOperations:
         files = log.state.files
         return replies.NewestData(
             file=files[-1].served_name if files else None,
-            position=max(FIRST_POSITION, files[-1].cut_position if files else 0),
+            position=max(FIRST_EVENT_POSITION, files[-1].cut_position if files else 0),
             end=None,
             gtid=None,
             is_current=is_current,

@@ -16,63 +16,69 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
 )
 from kingbus.admin.channels.leader_status import LeaderStatus
-from kingbus.admin.channels.source_change import changed_source, merged_source
+from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.admin.channels.source_gaps import SourceGaps
-from kingbus.admin.common.operation import CHANGE, Applied, LeaderCall, LeaderRoute, Repeat
+from kingbus.admin.common.operation import (
+    CHANGE_ERROR_STATUSES,
+    AppliedState,
+    LeaderCall,
+    LeaderRoute,
+    RepeatedRequestRule,
+)
 from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.guards import Guards
 from kingbus.admin.failover.instance_watch import InstanceWatch
 from kingbus.admin.failover.instances import Instances
-from kingbus.admin.failover.outages import Outages
+from kingbus.admin.failover.outages import OutageTracker
 from kingbus.admin.failover.probe import Answer
 from kingbus.admin.failover.promotion_evidence import PromotionEvidence
 from kingbus.admin.failover.promotions import Promotions
 from kingbus.admin.failover.reach import SourceReach
-from kingbus.admin.failover.source_switch import SourceFailover, with_addresses
+from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
 from kingbus.admin.failover.stored_source import StoredSource
-from kingbus.admin.failover.suspects import Suspects
+from kingbus.admin.failover.suspects import SuspectServerOperations
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.users.capture import check_receiver
+from kingbus.admin.users.capture import check_no_shared_source_account
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
-from kingbus.health.member_warnings import small_reserve
-from kingbus.health.source_effects import switch_off
+from kingbus.health.member_warnings import warn_if_reserve_size_too_small
+from kingbus.health.source_effects import semi_sync_off_command
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.recovery.left_out import unpacked
 from kingbus.relay.relays import Relays
 from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.servers.server_info import GTID, POSITION
+from kingbus.servers.server_info import GTID, POSITION_MODE
 from kingbus.servers.session_plan import (
-    config_problem,
+    connect_timeout_for_storage,
+    flavor_mismatch_problem,
     mode_change_problem,
-    stored_timeout,
-    unfit_flavor,
+    source_config_problem,
 )
-from kingbus.source.monitor.group_role import stored_follow
+from kingbus.source.monitor.group_role import encode_follow_option
 from kingbus.source.receiver import Receiver
 from kingbus.source.status import ReceiverStatus
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 
 _log = get_logger("admin")
 
-START_SOURCE: Final = "/binlog/syncer/start"
-STOP_SOURCE: Final = "/binlog/syncer/stop"
-CHANGE_SOURCE: Final = "/internal/source/change"
-FORGET_SOURCE: Final = "/internal/source/forget"
+START_SOURCE_PATH: Final = "/binlog/syncer/start"
+STOP_SOURCE_PATH: Final = "/binlog/syncer/stop"
+CHANGE_SOURCE_PATH: Final = "/internal/source/change"
+FORGET_SOURCE_PATH: Final = "/internal/source/forget"
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
-_CHANGE_OR_REFUSED: Final = (*CHANGE, 502)
+_SOURCE_ROUTE_ERROR_STATUSES: Final = (*CHANGE_ERROR_STATUSES, 502)
 
 # This limits the check of a new source. The limit is documented, and is short because an operator
 # waits for the reply.
 SOURCE_CHECK_SECONDS_MAX = 10.0
-_FIRST_HINT = "kingbus source set --addr HOST:PORT --user USER"
+_SET_SOURCE_HINT = "kingbus source set --addr HOST:PORT --user USER"
 _START_FROM_WORDS = frozenset({"earliest", "now"})
 
 
-def _has_failed_over(applied: Applied, body: Any) -> bool:
+def _has_failed_over(applied: AppliedState, body: Any) -> bool:
     source = applied.channel.source_config
     return source is not None and source.started and list(source.addresses[:1]) == [body["to"]]
 
@@ -120,7 +126,7 @@ class SourceOperations:
         self._failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
         self._gaps = SourceGaps(relay=log, receiver=receiver, propose=self.stored.propose)
         self.reach = SourceReach(node=node, relay=log, receiver=receiver, ask_member=ask_member)
-        self.suspects = Suspects(relay=log, receiver=receiver, stored=self.stored)
+        self.suspects = SuspectServerOperations(relay=log, receiver=receiver, stored=self.stored)
         self.watch = InstanceWatch(
             relay=log, receiver=receiver, identity=identity, suspects=self.suspects
         )
@@ -138,7 +144,7 @@ class SourceOperations:
             watch=self.watch,
             failover=self._failover,
         )
-        self.outages = Outages(lambda: bool(node.status().leader_id))
+        self.outages = OutageTracker(lambda: bool(node.status().leader_id))
         self.guards = Guards(
             relay=log,
             instances=self.instances,
@@ -160,13 +166,13 @@ class SourceOperations:
 
     @LeaderRoute(
         "PUT",
-        START_SOURCE,
+        START_SOURCE_PATH,
         role=Role.OPERATE,
         summary="Pull from a source",
         description="The leader connects, logs in and checks within 10 s, then pulls from it. "
         "An empty body starts the stored source.",
         body_is_optional=True,
-        failures=_CHANGE_OR_REFUSED,
+        failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
     async def start(self, request: schema.StartSource) -> str:
@@ -174,12 +180,12 @@ class SourceOperations:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if not request.model_fields_set and stored is not None and stored.addresses:
-                config, password = copy_of(stored), self.stored.password()
+                config, password = copy_protobuf_message(stored), self.stored.password()
             else:
-                config, password = self._requested_source(request)
+                config, password = self._build_config_from_request(request)
             config.started = True
-            if self._is_running(config, password):
-                await self.stored.use_password(password)
+            if self._is_running_with_config(config, password):
+                await self.stored.verify_and_store_password(password)
                 return ""
             await self._check_source(config, password)
             await self._propose_source(config, password)
@@ -196,7 +202,7 @@ class SourceOperations:
         """Store a source's settings without starting replication. Return a warning if a node's
         reserved disk space (`reserve-data-size`) is too small for the source's binlog files.
         """
-        return await self._store(lambda _stored: request)
+        return await self._store_stopped_source(lambda _stored: request)
 
     @LeaderRoute(
         "PATCH",
@@ -217,7 +223,7 @@ class SourceOperations:
             if is_switch and request.mysql_password in {None, self.stored.password()}:
                 await self._switch_semi_sync(is_on=bool(request.semi_sync))
                 return ""
-        return await self._store(lambda stored: merged_source(stored, request))
+        return await self._store_stopped_source(lambda stored: merge_source_change(stored, request))
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
         """Switch the relay's semi-sync acknowledgements on or off in the stored configuration. The
@@ -227,28 +233,34 @@ class SourceOperations:
         if not is_on and self._receiver.status().commits_are_safe:
             raise ConflictError(
                 "the source's commits wait for the relay, and would stand still",
-                hint=switch_off(self._receiver.status().address),
+                hint=semi_sync_off_command(self._receiver.status().address),
             )
         config.semi_sync = is_on
-        if problem := config_problem(config):
+        if problem := source_config_problem(config):
             raise BadRequestError(problem)
-        if (config := self._with_trial_limits(config)) != self._channel_log.state.source_config:
+        if (
+            config := self._apply_trial_restore_limits(config)
+        ) != self._channel_log.state.source_config:
             await self.stored.propose(Command(source_config=config))
 
-    async def _store(self, requested: Callable[[SourceConfig | None], schema.StartSource]) -> str:
+    async def _store_stopped_source(
+        self, requested: Callable[[SourceConfig | None], schema.StartSource]
+    ) -> str:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError(
                     "the receiver is started", hint="stop it first: kingbus source stop"
                 )
-            config, password = self._requested_source(requested(stored))
+            config, password = self._build_config_from_request(requested(stored))
             await self._propose_source(config, password)
-        size = await self._receiver.candidates.ask_binlog_size(config, password)
-        return small_reserve(self._node.cluster, self._relays.state.members, size or 0)
+        size = await self._receiver.candidates.query_max_binlog_size(config, password)
+        return warn_if_reserve_size_too_small(
+            self._node.cluster, self._relays.state.members, size or 0
+        )
 
     @LeaderRoute(
-        "PUT", STOP_SOURCE, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
+        "PUT", STOP_SOURCE_PATH, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
     )
     async def stop(self, request: schema.OfChannel) -> str:
         # Ignore the request, which only names the channel and has already been routed by it.
@@ -256,13 +268,13 @@ class SourceOperations:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
-                config = copy_of(stored)
+                config = copy_protobuf_message(stored)
                 config.started = False
                 await self.stored.propose(Command(source_config=config))
                 _log.info("receiver stopped")
         return ""
 
-    @LeaderCall("PUT", CHANGE_SOURCE)
+    @LeaderCall("PUT", CHANGE_SOURCE_PATH)
     async def change(self, request: schema.ChangeSource) -> str:
         """Change the stored source's settings. Settings that the request omits keep their
         values.
@@ -271,11 +283,13 @@ class SourceOperations:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError("the receiver is started")
-            config, password = self._requested_source(changed_source(stored, request))
+            config, password = self._build_config_from_request(
+                apply_change_source_sql(stored, request)
+            )
             await self._propose_source(config, password)
         return ""
 
-    @LeaderCall("PUT", FORGET_SOURCE)
+    @LeaderCall("PUT", FORGET_SOURCE_PATH)
     async def forget(self) -> str:
         """Remove the stored source.
 
@@ -287,7 +301,9 @@ class SourceOperations:
                 raise ConflictError("the receiver is started")
             if stored is not None and stored.addresses:
                 kept = SourceConfig(server_id=stored.server_id, server_uuid=stored.server_uuid)
-                await self.stored.propose(Command(source_config=self._with_trial_limits(kept)))
+                await self.stored.propose(
+                    Command(source_config=self._apply_trial_restore_limits(kept))
+                )
                 _log.info("source forgotten")
         return ""
 
@@ -301,10 +317,10 @@ class SourceOperations:
         "If that is refused, nothing changes.",
         body_is_optional=True,
         reply=replies.FailoverData,
-        failures=_CHANGE_OR_REFUSED,
+        failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=("to",),
         hint_if_unknown=_failover_hint,
-        repeat=Repeat(
+        repeat=RepeatedRequestRule(
             refused=409,
             is_done=_has_failed_over,
             answer=lambda _applied, body: replies.FailoverData(
@@ -326,9 +342,9 @@ class SourceOperations:
         summary="Continue without lost transactions",
         description="The set must be exactly what the source has purged and the relay lacks. "
         "Replicas that lack it get an error, not a silent gap.",
-        failures=_CHANGE_OR_REFUSED,
+        failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
-        repeat=Repeat(
+        repeat=RepeatedRequestRule(
             refused=409,
             is_done=lambda applied, body: applied.channel.executed.contains(
                 GtidSet.parse(body["gtid_set"])
@@ -336,7 +352,7 @@ class SourceOperations:
         ),
     )
     async def accept_gap(self, request: schema.AcceptGap) -> str:
-        gtids = _gtid_set(request.gtid_set)
+        gtids = _parse_request_gtid_set(request.gtid_set)
         async with self.stored.lock:
             now = self._receiver.status()
             running = now.address if now.status == "running" else ""
@@ -352,11 +368,11 @@ class SourceOperations:
         summary="Continue with a source that lacks stray transactions",
         description="The set must be exactly what the relay has and the next source lacks. "
         "Replicas that have applied these transactions keep them; the others never get them.",
-        failures=_CHANGE_OR_REFUSED,
+        failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
     async def give_up(self, request: schema.GiveUp) -> str:
-        gtids = _gtid_set(request.gtid_set)
+        gtids = _parse_request_gtid_set(request.gtid_set)
         async with self.stored.lock:
             await self._gaps.give_up(self.stored.config(), self.stored.password(), gtids)
         return ""
@@ -369,7 +385,7 @@ class SourceOperations:
         description="If that server becomes the source, these transactions are given up.",
     )
     async def note_left_out(self, request: schema.LeftOut) -> str:
-        gtids = _gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
+        gtids = _parse_request_gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
         async with self.stored.lock:
             if request.only:
                 await filtered_replicas.add(
@@ -378,21 +394,21 @@ class SourceOperations:
                     request.server_uuid.lower(),
                     "recovery",
                     request.only,
-                    _gtid_set(request.since).encode() if request.since else b"",
+                    _parse_request_gtid_set(request.since).encode() if request.since else b"",
                 )
                 if not gtids:
                     return ""
             await self._gaps.note_left_out(self.stored.config(), request.server_uuid, gtids)
         return ""
 
-    async def store_initial(self, config: SourceConfig, password: str) -> None:
+    async def store_initial_source(self, config: SourceConfig, password: str) -> None:
         """Store the source from the configuration file if no source was ever stored, without
         connecting to it.
 
         An unreachable source must not keep a node from starting; the receiver retries.
         """
         async with self.stored.lock:
-            if not self.is_unset:
+            if not self.has_never_stored_source:
                 return
             await self._propose_source(config, password)
         # Approve the configured addresses for automatic failover explicitly, because the Raft log
@@ -401,7 +417,7 @@ class SourceOperations:
             await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
 
     @property
-    def is_unset(self) -> bool:
+    def has_never_stored_source(self) -> bool:
         """Whether no source has ever been configured for this channel. The empty record that marks
         a trial restore does not count.
         """
@@ -416,41 +432,41 @@ class SourceOperations:
         default = self._relays.state.source_config
         return self._begins_trial if default is None else bool(default.trial)
 
-    async def record_trial(self) -> None:
+    async def record_trial_restore(self) -> None:
         """Record in the log that this cluster is a trial restore, for the members that join
         later.
         """
         if self._begins_trial and not self._channel and self._relays.state.source_config is None:
             async with self.stored.lock:
-                if self.is_unset:
+                if self.has_never_stored_source:
                     await self.stored.propose(
-                        Command(source_config=self._with_trial_limits(SourceConfig()))
+                        Command(source_config=self._apply_trial_restore_limits(SourceConfig()))
                     )
 
     async def record_flavor(self) -> None:
         """Store the flavor if MariaDB was detected, because older leaders assume MySQL if no flavor
         is stored.
         """
-        if self._lacks_flavor():
+        if self._needs_mariadb_flavor_stored():
             async with self.stored.lock:
-                if self._lacks_flavor():
+                if self._needs_mariadb_flavor_stored():
                     config = self.stored.config()
                     config.flavor, config.channel = MARIADB, self._channel
                     await self.stored.propose(Command(source_config=config))
                     _log.info("flavor stored", flavor=MARIADB)
 
-    def _lacks_flavor(self) -> bool:
+    def _needs_mariadb_flavor_stored(self) -> bool:
         state = self._channel_log.state
         stored = state.source_config
         is_open = stored is not None and bool(stored.addresses) and not stored.flavor
         return is_open and state.flavor == MARIADB
 
-    def _with_trial_limits(self, config: SourceConfig) -> SourceConfig:
+    def _apply_trial_restore_limits(self, config: SourceConfig) -> SourceConfig:
         """Return a copy of the configuration for storing. In a trial restore, the copy is marked as
         a trial and semi-sync is off, so that the trial cannot stand in for the original cluster at
         the source.
         """
-        config, stored = copy_of(config), self._channel_log.state.source_config
+        config, stored = copy_protobuf_message(config), self._channel_log.state.source_config
         if self.is_trial:
             config.trial = (stored.trial if stored is not None else "") or str(uuid.uuid4())
             config.semi_sync = False
@@ -469,7 +485,7 @@ class SourceOperations:
             if stored is not None and stored.addresses:
                 retired = {each.address for each in self._receiver.records.choice(stored).retired}
                 if set(config.addresses) <= {*stored.addresses[1:], *retired}:
-                    config = with_addresses(config, list(stored.addresses))
+                    config = copy_with_addresses(config, list(stored.addresses))
             if not self.is_stored(config, None):
                 kept = self.stored.password_of(config.user)
                 await self._propose_source(config, password if kept is None else kept.reveal())
@@ -482,8 +498,8 @@ class SourceOperations:
         stored = self._channel_log.state.source_config
         if stored is None:
             return False
-        other = copy_of(stored)
-        mine = self._with_trial_limits(config)
+        other = copy_protobuf_message(stored)
+        mine = self._apply_trial_restore_limits(config)
         other.flavor = other.flavor or self._channel_log.state.flavor
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
@@ -495,7 +511,7 @@ class SourceOperations:
             each.tls.mode = each.tls.mode or "preferred"
         return bool(other == mine) and (password is None or self.stored.password() == password)
 
-    def _is_running(self, config: SourceConfig, password: str) -> bool:
+    def _is_running_with_config(self, config: SourceConfig, password: str) -> bool:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.started or not self.is_stored(config, password):
             return False
@@ -503,17 +519,17 @@ class SourceOperations:
         # that the operator wants another attempt.
         return self._receiver.status().status in {"running", "connecting"}
 
-    def _requested_source(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
+    def _build_config_from_request(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
         if not request.model_fields_set:
             raise BadRequestError("no source is stored", hint="store one first: kingbus source set")
         if not request.addresses:
-            raise BadRequestError("mysql_addr is required", hint=_FIRST_HINT)
+            raise BadRequestError("mysql_addr is required", hint=_SET_SOURCE_HINT)
         stored = self._channel_log.state.source_config or SourceConfig()
         user = request.mysql_user or stored.user
         if not user:
-            raise BadRequestError("mysql_user is required", hint=_FIRST_HINT)
-        check_receiver(self._relays.state.users.values(), self._channel, user)
-        mode = request.mode or stored.mode or self._relay_mode()
+            raise BadRequestError("mysql_user is required", hint=_SET_SOURCE_HINT)
+        check_no_shared_source_account(self._relays.state.users.values(), self._channel, user)
+        mode = request.mode or stored.mode or self._existing_replication_mode()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID):
             # Keep the stored `start_from` only if the replication mode is unchanged, because GTID
@@ -525,20 +541,24 @@ class SourceOperations:
             semi_sync=request.semi_sync,
             server_id=request.syncer_id,
             server_uuid=request.syncer_uuid.lower(),
-            start_from=checked_start(start_from or "earliest", mode),
+            start_from=validate_start_from(start_from or "earliest", mode),
             mode=mode,
             flavor=request.flavor or self._channel_log.state.flavor or stored.flavor,
             compression="" if request.compression == "none" else request.compression,
             connect_timeout=(
                 stored.connect_timeout
                 if request.connect_timeout is None
-                else stored_timeout(request.connect_timeout)
+                else connect_timeout_for_storage(request.connect_timeout)
             ),
-            follow=stored.follow if request.follow is None else stored_follow(request.follow),
+            follow=stored.follow
+            if request.follow is None
+            else encode_follow_option(request.follow),
         )
         if request.tls is not None:
             config.tls.CopyFrom(TlsOptions(**request.tls.model_dump()))
-        problem = config_problem(config) or unfit_flavor(self._channel_log.state.flavor, config)
+        problem = source_config_problem(config) or flavor_mismatch_problem(
+            self._channel_log.state.flavor, config
+        )
         if problem:
             raise BadRequestError(problem)
         problem = mode_change_problem(self._channel_log.state, config)
@@ -547,7 +567,7 @@ class SourceOperations:
         password = request.mysql_password
         return config, self.stored.password() if password is None else password
 
-    def _relay_mode(self) -> str:
+    def _existing_replication_mode(self) -> str:
         """Return the replication mode (GTID or position) in which the relay's binary log was begun.
         The mode remains after the source is forgotten.
         """
@@ -567,7 +587,7 @@ class SourceOperations:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
     async def _propose_source(self, config: SourceConfig, password: str) -> None:
-        command = Command(source_config=self._with_trial_limits(config))
+        command = Command(source_config=self._apply_trial_restore_limits(config))
         await self.stored.seal(command.source_config, password)
         await self.stored.propose(command)
         _log.info(
@@ -578,14 +598,14 @@ class SourceOperations:
         )
 
 
-def _gtid_set(text: str) -> GtidSet:
+def _parse_request_gtid_set(text: str) -> GtidSet:
     try:
         return unpacked(text)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"gtid_set must be a GTID set: {error}") from None
 
 
-def checked_start(start_from: str, mode: str) -> str:
+def validate_start_from(start_from: str, mode: str) -> str:
     """Validate and normalise `start_from`: `earliest`, `now` or a GTID set. Raises BadRequestError.
 
     In position mode the value may be a file name, which is checked later with the whole
@@ -594,7 +614,7 @@ def checked_start(start_from: str, mode: str) -> str:
     word = start_from.strip().lower()
     if word in _START_FROM_WORDS:
         return word
-    if mode == POSITION:
+    if mode == POSITION_MODE:
         return start_from.strip()
     try:
         return str(GtidSet.parse(start_from))

@@ -1,6 +1,7 @@
 """Changes some settings of a stored source and keeps the others.
 
-`changed_source` is for CHANGE REPLICATION SOURCE, `merged_source` for the API and the command line.
+`apply_change_source_sql` is for CHANGE REPLICATION SOURCE, `merge_source_change` for the API and
+the command line.
 """
 
 from collections.abc import Iterator
@@ -18,16 +19,18 @@ PORT = 3306
 """The MySQL port that is assumed for the source if none was ever configured."""
 
 
-def changed_source(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
+def apply_change_source_sql(
+    stored: SourceConfig | None, change: schema.ChangeSource
+) -> schema.StartSource:
     """Apply CHANGE REPLICATION SOURCE to the stored source and return all settings.
 
     Raises BadRequestError.
     """
     with _as_bad_request():
-        return _changed(stored, change)
+        return _apply_sql_source_options(stored, change)
 
 
-def merged_source(
+def merge_source_change(
     stored: SourceConfig | None, change: schema.ChangeStoredSource
 ) -> schema.StartSource:
     """Merge a partial change with the stored source, and return the result as one complete request.
@@ -47,17 +50,21 @@ def merged_source(
     if not change.addresses:
         kept["mysql_addrs"] = list(before.addresses)
     with _as_bad_request():
-        return _source(before, **(kept | given), tls=_merged_tls(before, change.tls))
+        return _validate_source_settings(
+            before, **(kept | given), tls=_merge_tls_settings(before, change.tls)
+        )
 
 
-def _source(before: SourceConfig, **fields: object) -> schema.StartSource:
+def _validate_source_settings(before: SourceConfig, **fields: object) -> schema.StartSource:
     """Validate the settings, but accept the stored addresses, so that a stored typo blocks no
     change.
     """
     return schema.StartSource.model_validate(fields, context=tuple(before.addresses))
 
 
-def _merged_tls(before: SourceConfig, change: schema.ChangedTls | None) -> schema.SourceTls | None:
+def _merge_tls_settings(
+    before: SourceConfig, change: schema.ChangedTls | None
+) -> schema.SourceTls | None:
     if change is None and not before.HasField("tls"):
         return None
     given = change if change is not None else schema.ChangedTls()
@@ -84,11 +91,13 @@ def _as_bad_request() -> Iterator[None]:
         raise BadRequestError(sentence(error.errors(include_url=False))) from None
 
 
-def _changed(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
+def _apply_sql_source_options(
+    stored: SourceConfig | None, change: schema.ChangeSource
+) -> schema.StartSource:
     before = stored if stored is not None else SourceConfig()
-    source = _source(
+    source = _validate_source_settings(
         before,
-        mysql_addrs=_addresses(before, change),
+        mysql_addrs=_addresses_after_change(before, change),
         mysql_user=change.user if change.user is not None else before.user,
         mysql_password=change.password,
         semi_sync=before.semi_sync,
@@ -98,10 +107,10 @@ def _changed(stored: SourceConfig | None, change: schema.ChangeSource) -> schema
         flavor=before.flavor,
     )
     kept = {"mode": before.mode, "compression": before.compression}
-    return source.model_copy(update={**kept, "tls": _tls(before, change)})
+    return source.model_copy(update={**kept, "tls": _tls_settings_after_change(before, change)})
 
 
-def _addresses(before: SourceConfig, change: schema.ChangeSource) -> list[str]:
+def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -> list[str]:
     if change.host is None and change.port is None:
         return list(before.addresses)
     first = before.addresses[0] if before.addresses else f":{PORT}"
@@ -113,7 +122,9 @@ def _addresses(before: SourceConfig, change: schema.ChangeSource) -> list[str]:
     return [f"{host}:{change.port if change.port is not None else port}"]
 
 
-def _tls(before: SourceConfig, change: schema.ChangeSource) -> schema.SourceTls | None:
+def _tls_settings_after_change(
+    before: SourceConfig, change: schema.ChangeSource
+) -> schema.SourceTls | None:
     stored = before.tls
     given = (change.ssl, change.ssl_verify, change.ssl_ca, change.ssl_cert, change.ssl_key)
     if all(each is None for each in given):

@@ -18,21 +18,31 @@ from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import POSITION, SourceInfo
-from kingbus.source.choice.candidates import ASK_SECONDS_MAX, SourceCheckError
-from kingbus.source.choice.decision import Context, can_give_up, missing_at
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.history import HistoryDiffersError, is_stray, lost_in
+from kingbus.servers.server_info import POSITION_MODE, SourceInfo
+from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, SourceCheckError
+from kingbus.source.choice.decision import Context, can_do_without_gtids, find_missing_gtids
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.history import (
+    HistoryDiffersError,
+    decode_lost_gtids,
+    only_lacks_transactions,
+)
 from kingbus.source.choice.inquiry import ExaminationResult, Login
-from kingbus.source.choice.proof import fingerprints_of
+from kingbus.source.choice.proof import fingerprint_lost_transactions
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.receiver import Receiver
-from kingbus.state.choice import amended, decoded, encoded, left_out_at, with_restored
-from kingbus.state.command import KEPT_FILES_VERSION
+from kingbus.state.choice import (
+    copy_with_next_number,
+    decode_optional_gtid_set,
+    encoded,
+    left_out_at,
+    record_restored_server,
+)
+from kingbus.state.command import GAP_KEEPS_FILES_VERSION
 
 _log = get_logger("admin")
 
-_NOTES_BYTES_MAX: Final = 4 << 20
+_SKIPPED_GTID_RECORDS_BYTES_MAX: Final = 4 << 20
 
 
 class SourceGaps:
@@ -53,7 +63,7 @@ class SourceGaps:
         self._receiver = receiver
         self._propose = propose
 
-    def _logins(self, stored: SourceConfig, password: str) -> list[Login]:
+    def _candidate_logins(self, stored: SourceConfig, password: str) -> list[Login]:
         """List logins for the servers that an error about missing transactions may have named.
 
         First comes the server that was last refused as the next source, which may not be stored.
@@ -67,7 +77,7 @@ class SourceGaps:
             )
         return list(found.values())
 
-    async def _retry(self, stored: SourceConfig) -> None:
+    async def _wake_waiting_receiver(self, stored: SourceConfig) -> None:
         """Make the relay retry replication after an operator's decision, by storing the unchanged
         source configuration again.
         """
@@ -76,7 +86,7 @@ class SourceGaps:
 
     # -- what only the relay has --------------------------------------------------------------
 
-    def _logged_records(self) -> SourceRecords:
+    def _require_source_records(self) -> SourceRecords:
         if not self._receiver.records.is_logged:
             raise UnavailableError(
                 "this needs a later version of kingbus than a member runs",
@@ -88,15 +98,18 @@ class SourceGaps:
         """Record which transactions a point-in-time recovery skips on a server. If that server
         later becomes the source, the relay continues without these transactions.
         """
-        records = self._logged_records()
+        records = self._require_source_records()
         if unknown := gtids.subtract(self._relay.state.executed):
             raise ConflictError(f"{unknown} is not in the log")
         if left_out_at(records.choice(stored), server_uuid) != gtids:
-            choice = with_restored(records.choice(stored), server_uuid, gtids)
+            choice = record_restored_server(records.choice(stored), server_uuid, gtids)
             # Drop the oldest records of skipped transactions, which come last, until the list fits
             # its limit. The size is limited because every stored state contains all records.
             notes = choice.restored
-            while len(notes) > 1 and sum(len(each.left_out) for each in notes) > _NOTES_BYTES_MAX:
+            while (
+                len(notes) > 1
+                and sum(len(each.left_out) for each in notes) > _SKIPPED_GTID_RECORDS_BYTES_MAX
+            ):
                 del notes[-1]
             await records.choose(choice)
 
@@ -104,11 +117,13 @@ class SourceGaps:
         """Allow the next source to lack exactly this GTID set, although the relay has it. Replicas
         that have applied these transactions keep them.
         """
-        records = self._logged_records()
+        records = self._require_source_records()
         choice = records.choice(stored)
-        done = decoded(choice.given_up).union(decoded(choice.giving_up))
-        if gtids and done.union(decoded(choice.accepted)).contains(gtids):
-            await self._retry(stored)
+        done = decode_optional_gtid_set(choice.given_up).union(
+            decode_optional_gtid_set(choice.giving_up)
+        )
+        if gtids and done.union(decode_optional_gtid_set(choice.accepted)).contains(gtids):
+            await self._wake_waiting_receiver(stored)
             return
         if gtids.overlaps(self._relay.state.accepted_gap):
             # Refuse to give up transactions that were accepted as a gap, because replicas would
@@ -118,24 +133,24 @@ class SourceGaps:
                 hint="change to that server: kingbus source failover --to HOST:PORT",
             )
         examined, info = await self._find_server_lacking(stored, password, gtids)
-        choice = amended(records.choice(stored))
+        choice = copy_with_next_number(records.choice(stored))
         # Handle a restored server that has executed these GTIDs, but only as empty transactions.
         if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
             left_out = left_out_at(before, info.server_uuid).union(gtids)
-            choice = with_restored(before, info.server_uuid, left_out)
-            choice.accepted = encoded(decoded(choice.accepted).union(gtids))
+            choice = record_restored_server(before, info.server_uuid, left_out)
+            choice.accepted = encoded(decode_optional_gtid_set(choice.accepted).union(gtids))
         elif (examined.report.address, info.server_uuid.lower()) == (
             choice.address,
             choice.server_uuid,
         ):
-            choice.given_up = encoded(decoded(choice.given_up).union(gtids))
+            choice.given_up = encoded(decode_optional_gtid_set(choice.given_up).union(gtids))
         else:
-            choice.giving_up = encoded(decoded(choice.giving_up).union(gtids))
+            choice.giving_up = encoded(decode_optional_gtid_set(choice.giving_up).union(gtids))
         await records.settle(info.server_uuid)
         await records.choose(choice)
         _log.warning("transactions were given up", gtids=str(gtids), source=info.address)
-        await self._retry(stored)
+        await self._wake_waiting_receiver(stored)
 
     async def _find_server_lacking(
         self, stored: SourceConfig, password: str, gtids: GtidSet
@@ -147,22 +162,22 @@ class SourceGaps:
             f"no server that could be the source lacks {gtids}",
             hint="kingbus source candidates shows what each one lacks",
         )
-        logins, found = self._logins(stored, password), {}
+        logins, found = self._candidate_logins(stored, password), {}
 
         async def check(login: Login) -> None:
             context = Context(is_failover=True)
             found[login.address] = await self._receiver.inquiry.examine(
                 login, lambda: context, waits=False
             )
-            if _missing(found[login.address]) == gtids and login is logins[0]:
+            if _gtids_missing_on_server(found[login.address]) == gtids and login is logins[0]:
                 nursery.cancel_scope.cancel()
 
-        with trio.move_on_after(ASK_SECONDS_MAX):
+        with trio.move_on_after(CANDIDATE_QUERY_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
                 for login in logins:
                     nursery.start_soon(check, login)
         for examined in (found[each.address] for each in logins if each.address in found):
-            info, missing = examined.report.info, _missing(examined)
+            info, missing = examined.report.info, _gtids_missing_on_server(examined)
             if info is None or not missing.overlaps(gtids):
                 continue
             if missing != gtids:
@@ -172,7 +187,7 @@ class SourceGaps:
                 )
             elif examined.report.is_attached:
                 refusal = ConflictError(f"{info.address} is getting them from the relay")
-            elif not can_give_up(info, gtids):
+            elif not can_do_without_gtids(info, gtids):
                 refusal = ConflictError(
                     f"{info.address} will write other transactions under these GTIDs"
                 )
@@ -182,7 +197,7 @@ class SourceGaps:
 
     # -- what only a source had ---------------------------------------------------------------
 
-    def _reported_difference(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
+    def _find_history_difference(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
         """Find the record of a server that has lost transactions which the relay has, if
         `accept_gap` should resolve that case, and otherwise return None.
 
@@ -194,7 +209,9 @@ class SourceGaps:
         differs = differing.against(source.source_uuid) if source is not None else None
         if differs is not None or running:
             return differs
-        return next((each for each in differing.records() if lost_in(each) == gtids), None)
+        return next(
+            (each for each in differing.records() if decode_lost_gtids(each) == gtids), None
+        )
 
     async def _accept_source_history(
         self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
@@ -205,7 +222,7 @@ class SourceGaps:
         As a result, a replica that has the lost transactions is refused, and a rebuilt replica is
         accepted.
         """
-        address, lost = differs.source_address, lost_in(differs)
+        address, lost = differs.source_address, decode_lost_gtids(differs)
         if not lost:
             raise ConflictError(differs.reason, hint=HistoryDiffersError(differs).hint)
         if gtids != lost:
@@ -213,12 +230,12 @@ class SourceGaps:
                 f"what {address} lost is {lost}, and not {gtids}", hint="accept exactly that set"
             )
         try:
-            info = await self._receiver.candidates.ask_info(stored, password, address)
+            info = await self._receiver.candidates.query_server_info(stored, password, address)
         except SourceCheckError as error:
             raise SourceRefusedError(str(error), hint=error.hint) from error
         if info.server_uuid.lower() != differs.source_uuid:
             raise ConflictError(f"{address} is another server now", hint="kingbus source start")
-        gap = sets_of(info).gap_behind(self._relay.state.executed)
+        gap = server_gtid_sets(info).find_gtids_after_divergence(self._relay.state.executed)
         if not gap:
             raise ConflictError(
                 f"{address} is not ahead of the relay yet, so a replica with the lost transactions "
@@ -227,7 +244,7 @@ class SourceGaps:
             )
         accepted = AcceptGap(gtids=gap.encode())
         if self._relay.state.choice is not None:
-            accepted.abandoned.extend(await fingerprints_of(self._relay, lost))
+            accepted.abandoned.extend(await fingerprint_lost_transactions(self._relay, lost))
         await self._propose(Command(accept_gap=accepted))
         if self._relay.state.differing.against(differs.source_uuid) is not None:
             settled = HistoryDiffers(source_uuid=differs.source_uuid, settled=True)
@@ -246,9 +263,9 @@ class SourceGaps:
         has the transactions. If the current source's history differs from the relay's, `gtids` must
         instead be the set that the source has lost.
         """
-        if stored.mode == POSITION:
+        if stored.mode == POSITION_MODE:
             raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
-        differs = self._reported_difference(gtids, running=running)
+        differs = self._find_history_difference(gtids, running=running)
         if differs is not None:
             await self._accept_source_history(differs, stored, password, gtids)
             return
@@ -258,7 +275,7 @@ class SourceGaps:
             raise ConflictError(
                 "the relay is empty and has no gap", hint="choose where it starts: --start-from"
             )
-        missing = self._gap_at(info)
+        missing = self._gtids_purged_but_needed(info)
         if not missing:
             raise ConflictError(f"{info.address} has purged nothing that the relay lacks")
         if running:
@@ -272,7 +289,7 @@ class SourceGaps:
                 f"the gap at {info.address} is {missing}, and not {requested or 'empty'}",
                 hint="accept exactly that set, or pull from a source that still has it",
             )
-        keeps = self._receiver.records.lowest_version() >= KEPT_FILES_VERSION
+        keeps = self._receiver.records.lowest_version() >= GAP_KEEPS_FILES_VERSION
         await self._propose(
             Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps))
         )
@@ -282,9 +299,11 @@ class SourceGaps:
             # and waits for an operator.
             await self._propose(Command(source_config=stored))
 
-    def _gap_at(self, info: SourceInfo) -> GtidSet:
+    def _gtids_purged_but_needed(self, info: SourceInfo) -> GtidSet:
         state, needed = self._relay.state, self._receiver.inquiry.needed()
-        return sets_of(info).purged_gap(state.executed, state.before_start, needed)
+        return server_gtid_sets(info).find_purged_missing_gtids(
+            state.executed, state.before_start, needed
+        )
 
     async def _find_server_with_gap(
         self, stored: SourceConfig, password: str, gtids: GtidSet
@@ -298,10 +317,12 @@ class SourceGaps:
         if (info := await self._first_server_with_gap(named, gtids)) is not None:
             return info
         try:
-            return await candidates.ask_info(stored, password)
+            return await candidates.query_server_info(stored, password)
         except SourceCheckError as error:
             source = self._receiver.records.choice(stored).address
-            others = [each for each in self._logins(stored, password) if each.address != source]
+            others = [
+                each for each in self._candidate_logins(stored, password) if each.address != source
+            ]
             if (info := await self._first_server_with_gap(others, gtids)) is not None:
                 return info
             raise SourceRefusedError(str(error), hint=error.hint) from error
@@ -314,14 +335,14 @@ class SourceGaps:
 
         async def check(login: Login, password: Secret) -> None:
             with contextlib.suppress(SourceCheckError):
-                info = await self._receiver.candidates.ask_info(
+                info = await self._receiver.candidates.query_server_info(
                     login.config, password.reveal(), login.address
                 )
-                if self._gap_at(info) == gtids.subtract(state.executed):
+                if self._gtids_purged_but_needed(info) == gtids.subtract(state.executed):
                     found.append(info)
                     nursery.cancel_scope.cancel()
 
-        with trio.move_on_after(ASK_SECONDS_MAX / 2):
+        with trio.move_on_after(CANDIDATE_QUERY_SECONDS_MAX / 2):
             async with trio.open_nursery() as nursery:
                 for login in logins:
                     if login.password is not None:
@@ -329,11 +350,15 @@ class SourceGaps:
         return found[0] if found else None
 
 
-def _missing(examined: ExaminationResult) -> GtidSet:
+def _gtids_missing_on_server(examined: ExaminationResult) -> GtidSet:
     """Return the transactions that disqualify a server as the source, because they are missing or
     empty there.
     """
     known, info, decision = examined.known, examined.report.info, examined.decision
     if decision.differs is not None:
-        return lost_in(decision.differs) if is_stray(decision.differs) else GtidSet()
-    return GtidSet() if info is None else missing_at(known, info)
+        return (
+            decode_lost_gtids(decision.differs)
+            if only_lacks_transactions(decision.differs)
+            else GtidSet()
+        )
+    return GtidSet() if info is None else find_missing_gtids(known, info)

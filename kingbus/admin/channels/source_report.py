@@ -18,13 +18,13 @@ from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.replicas.dump.source_reports import SourceReport
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 
 _log = get_logger("admin")
 
 PATH: Final = "/internal/source/report"
-SECONDS_MAX: Final = 16.0
+SOURCE_REPORT_SECONDS_MAX: Final = 16.0
 """The timeout for the leader's query of the source's GTIDs, including the wait for an earlier
 query. The node that asked the leader waits 20 s.
 """
@@ -39,7 +39,7 @@ class Receiver(Protocol):
     def quiet_at(self) -> float | None: ...
     @property
     def skipped(self) -> tuple[str, int, int] | None: ...
-    async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
+    async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
 
 
 class SourceReporter:
@@ -74,7 +74,7 @@ class SourceReporter:
         """
         if not has_source(self._state()):
             return {"has_source": False}
-        info = await self._info_since(trio.current_time())
+        info = await self._get_source_info_since(trio.current_time())
         quiet_at = self._receiver.quiet_at
         report: dict[str, Any] = {
             "is_receiving": self._is_receiving(),
@@ -86,7 +86,10 @@ class SourceReporter:
             if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
         # Ignore the answer if a different server is now at the source's address.
-        if info is not None and _source_of(state)[1] in {"", info.server_uuid.lower()}:
+        if info is not None and _source_address_and_uuid(state)[1] in {
+            "",
+            info.server_uuid.lower(),
+        }:
             # Include gtid_owned, because a source sends a transaction before its gtid_executed
             # shows it.
             coming = info.gtid_executed.union(info.gtid_owned).subtract(state.executed)
@@ -95,11 +98,11 @@ class SourceReporter:
                 report |= {"primary_id": info.server_id, "primary_uuid": info.server_uuid.lower()}
         return report
 
-    async def _info_since(self, moment: float) -> SourceInfo | None:
+    async def _get_source_info_since(self, moment: float) -> SourceInfo | None:
         """Return source information that was read after `moment`, or None if the source does not
         answer.
         """
-        with trio.move_on_after(SECONDS_MAX):
+        with trio.move_on_after(SOURCE_REPORT_SECONDS_MAX):
             async with self._lock:
                 if self._asked_at < moment:
                     asked_at = trio.current_time()
@@ -109,20 +112,20 @@ class SourceReporter:
 
     async def _ask(self) -> SourceInfo | None:
         state = self._state()
-        stored, address = state.source_config, _source_of(state)[0]
+        stored, address = state.source_config, _source_address_and_uuid(state)[0]
         password = self._password_of(stored.user) if stored is not None else None
         if stored is None or password is None:
             return None
-        config = copy_of(stored)
+        config = copy_protobuf_message(stored)
         config.addresses[:] = [address or stored.addresses[0]]
         try:
-            return await self._receiver.ask_info(config, password.reveal())
+            return await self._receiver.query_server_info(config, password.reveal())
         except KingbusError as error:
             _log.debug("the source does not say what it has", reason=str(error))
             return None
 
 
-def _source_of(state: RelayState) -> tuple[str, str]:
+def _source_address_and_uuid(state: RelayState) -> tuple[str, str]:
     """Return the address and the server uuid of the current source. Each is empty if unknown."""
     if state.choice is not None and state.choice.address:
         return state.choice.address, state.choice.server_uuid
@@ -143,10 +146,10 @@ def has_source(state: RelayState) -> bool:
         return True
     if state.source_config is None or not state.source_config.addresses:
         return False
-    return state.differing.against(_source_of(state)[1]) is None
+    return state.differing.against(_source_address_and_uuid(state)[1]) is None
 
 
-async def ask_leader(
+async def request_source_report(
     forward: Callable[[str, str, object], Awaitable[Any]], channel: str
 ) -> SourceReport:
     """Ask the leader which transactions the source has that the relay has not received yet.

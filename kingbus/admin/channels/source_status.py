@@ -13,18 +13,22 @@ from kingbus.admin.api.codes import NOT_PRIMARY
 from kingbus.admin.api.errors import ForwardedError, UnavailableError, no_leader, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.channels.leader_status import SOURCE_STATUS, WITHOUT_SETS
+from kingbus.admin.channels.leader_status import BODY_WITHOUT_GTID_SETS, SOURCE_STATUS_PATH
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     ChannelName,
     Route,
 )
-from kingbus.admin.failover.instances import CANDIDATES, INSTANCES, with_replicas
-from kingbus.admin.failover.promotions import PRIMARY, UNCERTAIN
+from kingbus.admin.failover.instances import (
+    CANDIDATES_PATH,
+    INSTANCES_PATH,
+    add_unchecked_replica_rows,
+)
+from kingbus.admin.failover.promotions import PRIMARY_CHECK_PATH, WRITABILITY_UNKNOWN_TEXT
 from kingbus.inputs.addresses import SOURCE_PORT, Address
-from kingbus.source.choice.candidates import WITHHELD
+from kingbus.source.choice.candidates import PASSWORD_WITHHELD_CODE
 
-PRIMARY_SECONDS_MAX: Final = 3.0
+PRIMARY_CHECK_SECONDS_MAX: Final = 3.0
 """The timeout for a load balancer's check whether a server is the primary. Without it, a frozen
 leader would block the check for as long as any other request.
 """
@@ -55,13 +59,13 @@ class SourceStatus:
         """
         body = {"channel": channel} if channel else {}
         status: dict[str, Any] = await self._forward(
-            "GET", SOURCE_STATUS, body | WITHOUT_SETS, wait=wait
+            "GET", SOURCE_STATUS_PATH, body | BODY_WITHOUT_GTID_SETS, wait=wait
         )
         return status
 
     @Route(
         "GET",
-        SOURCE_STATUS,
+        SOURCE_STATUS_PATH,
         role=Role.READ,
         summary="The receiver, from the leader",
         reply=replies.SyncerStatusData,
@@ -95,29 +99,29 @@ class SourceStatus:
         """
         promotions = self._channel(channel).source.promotions
         found: dict[str, str] = {"address": "", "closed": ""}
-        with trio.move_on_after(PRIMARY_SECONDS_MAX) as limit:
+        with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
             found["address"] = await promotions.chosen()
             # Ask the leader only about the source. Most checks are about other servers, and each
             # call costs the leader a handshake.
-            if _is_same(address, found["address"]):
+            if _is_same_address(address, found["address"]):
                 body = {"channel": channel} if channel else {}
-                found = await self._forward("GET", PRIMARY, body, wait=False)
+                found = await self._forward("GET", PRIMARY_CHECK_PATH, body, wait=False)
         if limit.cancelled_caught:
             raise no_leader()
         # Do not reword the next two messages: conf/haproxy.cfg uses them to recognize a node that
         # can answer the health check.
         if not found["address"]:
             raise UnavailableError("no source is stored")
-        if not _is_same(address, found["address"]):
+        if not _is_same_address(address, found["address"]):
             raise UnavailableError("this server is not the source", code=NOT_PRIMARY)
         if found["closed"]:
-            code = "" if found["closed"] == UNCERTAIN else NOT_PRIMARY
+            code = "" if found["closed"] == WRITABILITY_UNKNOWN_TEXT else NOT_PRIMARY
             raise UnavailableError(f"the source {found['closed']}", code=code)
         return ""
 
     @Route(
         "GET",
-        CANDIDATES,
+        CANDIDATES_PATH,
         role=Role.OPERATE,
         summary="Compare the candidates for the next source",
         description="The leader logs in with the source's user to the stored candidates, and "
@@ -126,7 +130,7 @@ class SourceStatus:
         "itself, that needs `send_password`. Nothing is changed, but the request is audited, "
         "unless it is a guard's routine comparison of a recorded instance.",
         reply=list[replies.CandidateData],
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
         dials=("to",),
     )
     async def candidates(
@@ -150,17 +154,21 @@ class SourceStatus:
             # The replicas' addresses are not sent to the leader, because a leader of an earlier
             # version would log in to them.
             replicas = await self._replica_addresses(channel)
-            return with_replicas(await self._compare(body), replicas, channel)
-        found: list[dict[str, Any]] = await self._compare(body | {"to": to})
+            return add_unchecked_replica_rows(
+                await self._compare_candidates_on_leader(body), replicas, channel
+            )
+        found: list[dict[str, Any]] = await self._compare_candidates_on_leader(body | {"to": to})
         # Send `send_password` only when it is needed, because a leader of an earlier version
         # refuses the field.
-        if send_password and any(each.get("code") == WITHHELD for each in found):
-            found = await self._compare(body | {"to": to, "send_password": True})
+        if send_password and any(each.get("code") == PASSWORD_WITHHELD_CODE for each in found):
+            found = await self._compare_candidates_on_leader(
+                body | {"to": to, "send_password": True}
+            )
         return found
 
     @Route(
         "GET",
-        INSTANCES,
+        INSTANCES_PATH,
         role=Role.READ,
         summary="The recorded database servers, and whether each could be promoted",
         description="With `compare`, the leader first logs in to each with the source's user.",
@@ -171,24 +179,24 @@ class SourceStatus:
         self, *, compare: bool = True, channel: ChannelName = ""
     ) -> list[dict[str, Any]]:
         body = {"channel": channel, "compare": compare}
-        found: list[dict[str, Any]] = await self._forward("GET", INSTANCES, body)
+        found: list[dict[str, Any]] = await self._forward("GET", INSTANCES_PATH, body)
         return found
 
-    async def _compare(self, body: dict[str, Any]) -> list[dict[str, Any]]:
+    async def _compare_candidates_on_leader(self, body: dict[str, Any]) -> list[dict[str, Any]]:
         found: list[dict[str, Any]]
         try:
-            found = await self._forward("GET", CANDIDATES, body)
+            found = await self._forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
             if status_of(error) != 400 or "accept_loss" not in body:
                 raise
             # A leader of 0.2.0 refuses `accept_loss`, and does not have the check that this field
             # waives.
             rest = {name: value for name, value in body.items() if name != "accept_loss"}
-            found = await self._forward("GET", CANDIDATES, rest)
+            found = await self._forward("GET", CANDIDATES_PATH, rest)
         return found
 
 
-def _is_same(asked: str, chosen: str) -> bool:
+def _is_same_address(asked: str, chosen: str) -> bool:
     try:
         return str(Address.entered(asked, port=SOURCE_PORT)).lower() == chosen.lower()
     except ValueError:

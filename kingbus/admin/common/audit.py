@@ -26,30 +26,30 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.errors import KingbusError
-from kingbus.inputs.user_names import masked
+from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
-from kingbus.problems import CHANGE_STARTED
+from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.relay.relays import Relays
 from kingbus.state.approvals import approved_addresses
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.state.instances import instances_of
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-NOTE: Final = "/internal/audit"
-DIALING: Final = "started; it connects to a server"
+AUDIT_LINES_PATH: Final = "/internal/audit"
+CONNECTING_CHANGE_STARTED: Final = "started; it connects to a server"
 """The text logged in place of a refusal when a change that connects to a server begins, before its
 result is known.
 """
-COMPARISON: Final = "GET /binlog/syncer/candidates"
-_ROUTINE_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
-WAITING_MAX: Final = 1000
-LINES_PER_CALL: Final = 50
-STORE_SECONDS_MAX: Final = 2.0
+COMPARE_CANDIDATES_ACTION: Final = "GET /binlog/syncer/candidates"
+_ROUTINE_COMPARISON_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
+QUEUED_AUDIT_LINES_MAX: Final = 1000
+AUDIT_LINES_PER_CALL: Final = 50
+AUDIT_STORE_SECONDS_MAX: Final = 2.0
 """How long a reply waits for its audit line to be replicated."""
-RETRY_SECONDS: Final = 5.0
+AUDIT_RETRY_SECONDS: Final = 5.0
 REPEATS_PER_MINUTE_MAX: Final = 10
 """The most identical lines, or refusals of one caller, that are replicated per minute. Further
 lines are only written to the node's own log.
@@ -58,21 +58,23 @@ REFUSALS_SHARE: Final = 1 / 4
 """The share of the audit log that one day's refusals may fill. With only a limit per minute,
 refusals could displace all changes within an hour.
 """
-CALLER_SHARE: Final = REFUSALS_SHARE / 2
+REFUSALS_SHARE_PER_CALLER: Final = REFUSALS_SHARE / 2
 """The share of the audit log that one caller's refusals may fill, so that they cannot crowd out
 others.
 """
-_MINUTE: Final = 60.0
+_SECONDS_PER_MINUTE: Final = 60.0
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
 _TEXT_CHARACTERS_MAX: Final = 200
 _LINE_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
 _REASON_CHARACTERS_MAX: Final = 4096
 """The maximum length of a refusal's reason in the node's own log."""
-_SECRET: Final = re.compile(r"pass|secret|token|key|credential|sha2|native", re.IGNORECASE)
-_PASSWORD: Final = re.compile(r"(?<!\S)((?>(?:[^\s@:]*://)?)[^\s@:]*):\S*@")
+_SECRET_FIELD_NAME_PATTERN: Final = re.compile(
+    r"pass|secret|token|key|credential|sha2|native", re.IGNORECASE
+)
+_URL_PASSWORD_PATTERN: Final = re.compile(r"(?<!\S)((?>(?:[^\s@:]*://)?)[^\s@:]*):\S*@")
 """Finds the password in texts like `mysql://USER:PASSWORD@HOST`."""
-_SPACE: Final = re.compile(r"\s")
+_WHITESPACE_PATTERN: Final = re.compile(r"\s")
 
 _log = get_logger("audit")
 
@@ -87,7 +89,7 @@ class AuditRecords:
         self._relays = relays
         self._lock = trio.Lock()
 
-    @LeaderCall("POST", NOTE)
+    @LeaderCall("POST", AUDIT_LINES_PATH)
     async def add(self, body: object) -> str:
         """Replicate audit lines. Lines that are already stored are skipped, so repeating the call
         is safe.
@@ -128,7 +130,7 @@ class Audit:
         self._state_of = state_of
         self._clock = clock
         self._last = 0
-        self._waiting: deque[AuditLine] = deque(maxlen=WAITING_MAX)
+        self._waiting: deque[AuditLine] = deque(maxlen=QUEUED_AUDIT_LINES_MAX)
         self._storing = trio.Lock()
         self._same: Counter[tuple[str, ...]] = Counter()
         self._minute = 0.0
@@ -151,13 +153,15 @@ class Audit:
         apply, and a refusal is kept like a change.
         """
         action, refusal = (
-            without_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
+            mask_url_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
         )
-        text = {"": "change", CHANGE_STARTED: "change started", DIALING: "change started"}.get(
-            refusal, "change refused"
-        )
+        text = {
+            "": "change",
+            SELF_REMOVAL_AUDIT_TEXT: "change started",
+            CONNECTING_CHANGE_STARTED: "change started",
+        }.get(refusal, "change refused")
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
-        who = plain(who, _TEXT_CHARACTERS_MAX)
+        who = escape_and_truncate(who, _TEXT_CHARACTERS_MAX)
         is_refused = bool(refusal) and is_limited
         if not replicate or self._exceeds_limits(who, action, details, is_refused=is_refused):
             return
@@ -168,16 +172,16 @@ class Audit:
             AuditLine(
                 time=self._last,
                 who=who,
-                address=plain(address),
+                address=escape_and_truncate(address),
                 node=self._node,
-                action=plain(action, _LINE_CHARACTERS_MAX),
+                action=escape_and_truncate(action, _LINE_CHARACTERS_MAX),
                 details=details,
-                refusal=plain(refusal, _LINE_CHARACTERS_MAX),
+                refusal=escape_and_truncate(refusal, _LINE_CHARACTERS_MAX),
             )
         )
         await self.store()
 
-    def is_routine(self, *, who: str, action: str, details: str) -> bool:
+    def is_routine_guard_request(self, *, who: str, action: str, details: str) -> bool:
         """Return whether a request is only the routine check of a recorded database server by a
         guard (the automatic failover process), which need not enter the replicated audit log.
 
@@ -185,8 +189,8 @@ class Audit:
         counts as routine only if an administrator has approved the address, or if the audit log
         already shows the same request from the same caller.
         """
-        fields = json.loads(details) if action == COMPARISON and details else None
-        if not isinstance(fields, dict) or fields.keys() - _ROUTINE_FIELDS:
+        fields = json.loads(details) if action == COMPARE_CANDIDATES_ACTION and details else None
+        if not isinstance(fields, dict) or fields.keys() - _ROUTINE_COMPARISON_FIELDS:
             return False
         state = self._state_of(fields.get("channel", ""))
         if fields.get("accept_loss") != "true" or state is None or state.choice is None:
@@ -203,11 +207,11 @@ class Audit:
         """Try to send the queued audit lines to the leader, and give up after a short timeout."""
         if self._ended.is_set():
             return
-        with trio.move_on_after(STORE_SECONDS_MAX):
+        with trio.move_on_after(AUDIT_STORE_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._cancel_on_shutdown, nursery.cancel_scope)
                 async with self._storing:
-                    await self._store_waiting()
+                    await self._replicate_queued_lines()
                 nursery.cancel_scope.cancel()
 
     async def _cancel_on_shutdown(self, storing: trio.CancelScope) -> None:
@@ -217,11 +221,11 @@ class Audit:
         await self._ended.wait()
         storing.cancel()
 
-    async def _store_waiting(self) -> None:
+    async def _replicate_queued_lines(self) -> None:
         while self._waiting:
-            some = list(islice(self._waiting, LINES_PER_CALL))
+            some = list(islice(self._waiting, AUDIT_LINES_PER_CALL))
             try:
-                await self._forward("POST", NOTE, AuditLines(lines=some))
+                await self._forward("POST", AUDIT_LINES_PATH, AuditLines(lines=some))
             except KingbusError as error:
                 _log.debug("the audit log cannot be replicated now", reason=str(error))
                 return
@@ -234,24 +238,24 @@ class Audit:
     async def keep(self, stop: trio.Event) -> None:
         """Retry the replication of queued lines regularly, until `stop` is set."""
         while not stop.is_set():
-            with trio.move_on_after(RETRY_SECONDS):
+            with trio.move_on_after(AUDIT_RETRY_SECONDS):
                 await stop.wait()
             if self._waiting:
                 await self.store()
 
     def _exceeds_limits(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
         now = self._clock()
-        if not 0 <= now - self._minute < _MINUTE:
+        if not 0 <= now - self._minute < _SECONDS_PER_MINUTE:
             self._minute = now
             self._same.clear()
         # Count refusals per caller only, because a caller could vary the action to evade the limit.
         kind = (who,) if is_refused else (who, action, details)
         self._same[kind] += 1
         return self._same[kind] > REPEATS_PER_MINUTE_MAX or (
-            is_refused and self._has_enough_refusals(who)
+            is_refused and self._is_refusal_quota_used_up(who)
         )
 
-    def _has_enough_refusals(self, who: str) -> bool:
+    def _is_refusal_quota_used_up(self, who: str) -> bool:
         """Return whether the last day's refusals, in total or from `who`, have filled their share
         of the log.
 
@@ -261,7 +265,10 @@ class Audit:
         lines = chain(self._held(), self._waiting)
         recent = [line for line in lines if line.refusal and line.time > since]
         own = [line for line in recent if line.who == who]
-        return _share(recent) >= REFUSALS_SHARE or _share(own) >= CALLER_SHARE
+        return (
+            _fraction_of_audit_capacity(recent) >= REFUSALS_SHARE
+            or _fraction_of_audit_capacity(own) >= REFUSALS_SHARE_PER_CALLER
+        )
 
     @Route(
         "GET",
@@ -274,15 +281,15 @@ class Audit:
     def last(
         self, limit: Annotated[int, Query(ge=1, le=LINES_MAX)] = LINES_MAX
     ) -> list[replies.AuditData]:
-        return [_data(line) for line in self._held()[-limit:]]
+        return [_audit_line_to_reply(line) for line in self._held()[-limit:]]
 
 
-def _share(lines: Sequence[AuditLine]) -> float:
+def _fraction_of_audit_capacity(lines: Sequence[AuditLine]) -> float:
     """Return the fraction of the audit log's capacity that these lines fill."""
     return max(len(lines) / LINES_MAX, sum(line.ByteSize() for line in lines) / BYTES_MAX)
 
 
-def _data(line: AuditLine) -> replies.AuditData:
+def _audit_line_to_reply(line: AuditLine) -> replies.AuditData:
     return replies.AuditData(
         time=schema.time_text(line.time / 1e6) or "",
         who=line.who,
@@ -295,7 +302,7 @@ def _data(line: AuditLine) -> replies.AuditData:
     )
 
 
-def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
+def redact_request_body(body: bytes, users: Collection[str] = ()) -> str:
     """Format a request body as JSON for the audit log, masking secrets and shortening long values.
 
     `users` names the fields that contain a user name.
@@ -311,20 +318,20 @@ def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
     return text if len(text) <= _DETAILS_CHARACTERS_MAX else '"too long for the audit"'
 
 
-def without_passwords(text: str, longest: int) -> str:
+def mask_url_passwords(text: str, longest: int) -> str:
     """Mask the password in each `USER:PASSWORD@HOST`, because error messages repeat invalid values.
 
     Text longer than `longest` is cut after the word that exceeds the limit.
     """
-    end = _SPACE.search(text, longest)
-    return _PASSWORD.sub(r"\1:***@", text if end is None else text[: end.start()])
+    end = _WHITESPACE_PATTERN.search(text, longest)
+    return _URL_PASSWORD_PATTERN.sub(r"\1:***@", text if end is None else text[: end.start()])
 
 
 def _redact_value(value: Any, users: Collection[str], key: str = "") -> Any:
     # Flags are not masked. In a query string `send_password` is text, but the audit log must still
     # show whether the password was to be sent.
     is_flag = isinstance(value, bool) or key == "send_password"
-    if value and not is_flag and _SECRET.search(key):
+    if value and not is_flag and _SECRET_FIELD_NAME_PATTERN.search(key):
         return "***"
     match value:
         case dict():
@@ -334,8 +341,8 @@ def _redact_value(value: Any, users: Collection[str], key: str = "") -> Any:
         case list():
             return [_redact_value(each, users, key) for each in value]
         case str():
-            value = masked(value) if key in users else value
-            text = without_passwords(value, _TEXT_CHARACTERS_MAX)
+            value = mask_password_in_name(value) if key in users else value
+            text = mask_url_passwords(value, _TEXT_CHARACTERS_MAX)
             if len(value) <= _TEXT_CHARACTERS_MAX:
                 return text
             return f"{text[:_TEXT_CHARACTERS_MAX]}... ({len(value)} characters)"

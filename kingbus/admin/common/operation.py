@@ -34,9 +34,9 @@ from kingbus.admin.api.schema import CHANNEL_CHARACTERS_MAX
 from kingbus.membership.cluster import Cluster
 from kingbus.state.relay_state import RelayState
 
-CHANGE: Final = (400, 404, 409, 503)
+CHANGE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""
-_RECORD: Final = "operation"
+_OPERATION_ATTRIBUTE_NAME: Final = "operation"
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -68,7 +68,7 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Raw:
+class RawReply:
     """A reply that is not JSON."""
 
     content: bytes
@@ -77,7 +77,7 @@ class Raw:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Applied:
+class AppliedState:
     """The replicated state as the node that received a request has applied it: the membership, the
     cluster-wide state, and the requested channel's state.
     """
@@ -88,7 +88,7 @@ class Applied:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Repeat:
+class RepeatedRequestRule:
     """Says how to recognise success when a request is repeated because the leader's first reply was
     lost.
 
@@ -98,11 +98,11 @@ class Repeat:
     """
 
     refused: int
-    is_done: Callable[[Applied, Any], bool] = lambda _applied, _body: True
-    answer: Callable[[Applied, Any], Any] = lambda _applied, _body: ""
+    is_done: Callable[[AppliedState, Any], bool] = lambda _applied, _body: True
+    answer: Callable[[AppliedState, Any], Any] = lambda _applied, _body: ""
 
 
-def _unbound(*_arguments: object) -> Any:
+def _raise_not_bound(*_arguments: object) -> Any:
     raise NotImplementedError
 
 
@@ -113,15 +113,15 @@ class Operation:
     method: str
     path: str
     _: KW_ONLY
-    perform: Callable[..., Any] = _unbound
+    perform: Callable[..., Any] = _raise_not_bound
     """The method that this decorator was applied to, which performs the operation."""
-    subject: Callable[[str], object] = _unbound
-    """Returns the object that performs the operation, given a channel's name. `operations_of` sets
-    this.
+    subject: Callable[[str], object] = _raise_not_bound
+    """Returns the object that performs the operation, given a channel's name. `operations_of_class`
+    sets this.
     """
     is_per_channel: bool = False
-    """Whether each channel has its own object that performs the operation. `operations_of` sets
-    this.
+    """Whether each channel has its own object that performs the operation. `operations_of_class`
+    sets this.
     """
     tag: str = ""
     """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
@@ -130,13 +130,13 @@ class Operation:
         """Attach this description of an admin operation to the decorated method, which is otherwise
         unchanged.
         """
-        setattr(method, _RECORD, self)
+        setattr(method, _OPERATION_ATTRIBUTE_NAME, self)
         return method
 
     @property
     def body(self) -> type[BaseModel] | None:
         """The model of the request's body."""
-        request = parameters_of(self.perform).get("request")
+        request = method_parameters(self.perform).get("request")
         model: type[BaseModel] | None = None if request is None else request.annotation
         return model
 
@@ -189,7 +189,7 @@ class Route(Operation):
     @property
     def query(self) -> list[inspect.Parameter]:
         """The method's parameters that are read from the query string."""
-        parameters = parameters_of(self.perform).values()
+        parameters = method_parameters(self.perform).values()
         return [each for each in parameters if each.name not in {"request", "call"}]
 
     @property
@@ -206,7 +206,7 @@ class LeaderCall(Operation):
     """Whether the operation needs the leader to have a port for other nodes, which a standalone
     node lacks.
     """
-    repeat: Repeat | None = None
+    repeat: RepeatedRequestRule | None = None
     hint_if_unknown: Callable[[Any], str] = lambda _body: ""
     """A function that returns the hint to show if the leader's reply is lost and the outcome is
     unknown. A request for which it returns a hint is not repeated automatically.
@@ -215,7 +215,7 @@ class LeaderCall(Operation):
     @property
     def takes_channel(self) -> bool:
         """Whether the request's body may name a replication channel."""
-        return self.is_per_channel or "channel" in parameters_of(self.perform)
+        return self.is_per_channel or "channel" in method_parameters(self.perform)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -227,7 +227,7 @@ class LeaderRoute(Route, LeaderCall):
     client's body, use a `Route` that forwards a `LeaderCall`.
     """
 
-    failures: tuple[int, ...] = CHANGE
+    failures: tuple[int, ...] = CHANGE_ERROR_STATUSES
     prepare: Callable[..., Any] | None = None
     """A method that turns the client's request into the request for the leader."""
     reply_from: Callable[..., Any] | None = None
@@ -246,14 +246,14 @@ class LeaderRoute(Route, LeaderCall):
         return self.reply_from or self.perform
 
 
-def operations_of(
+def operations_of_class(
     kind: type, subject: Callable[[str], object], *, is_per_channel: bool = False
 ) -> Iterator[Operation]:
     """Yield the admin operations that the decorated methods of a class define. `subject` returns
     the instance of that class for a channel's name.
     """
     for method in vars(kind).values():
-        record: Operation | None = getattr(method, _RECORD, None)
+        record: Operation | None = getattr(method, _OPERATION_ATTRIBUTE_NAME, None)
         if record is not None:
             tag = record.tag or getattr(kind, "TAG", "")
             yield replace(
@@ -261,27 +261,29 @@ def operations_of(
             )
 
 
-def operations_in(*subjects: object) -> Iterator[Operation]:
+def operations_of_objects(*subjects: object) -> Iterator[Operation]:
     """Yield the admin operations that the decorated methods of these objects define. The objects
     exist once per node, not once per channel.
     """
     for subject in subjects:
-        yield from operations_of(type(subject), _always(subject))
+        yield from operations_of_class(type(subject), _constant_subject_getter(subject))
 
 
-def _always(subject: object) -> Callable[[str], object]:
+def _constant_subject_getter(subject: object) -> Callable[[str], object]:
     return lambda _channel: subject
 
 
 @cache
-def parameters_of(method: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
+def method_parameters(method: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
     """Return the parameters of an unbound method, without `self`."""
     return dict(list(inspect.signature(method).parameters.items())[1:])
 
 
-async def invoke(method: Callable[..., Any], subject: object, /, **available: object) -> Any:
+async def call_with_named_arguments(
+    method: Callable[..., Any], subject: object, /, **available: object
+) -> Any:
     """Call a synchronous or asynchronous method, passing only the arguments that its signature
     names.
     """
-    result = method(subject, **{name: available[name] for name in parameters_of(method)})
+    result = method(subject, **{name: available[name] for name in method_parameters(method)})
     return await result if inspect.isawaitable(result) else result

@@ -14,11 +14,11 @@ async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> No
     `cluster` is the state that holds the members' versions. Raises UnavailableError while a member
     is too old for the command, because that member would stop or ignore the command.
     """
-    require_version(node, cluster, version_needed(command))
+    require_command_version(node, cluster, version_needed(command))
     await propose_and_apply(node, command)
 
 
-def require_version(node: RaftDriver, cluster: RelayState, needed: int) -> None:
+def require_command_version(node: RaftDriver, cluster: RelayState, needed: int) -> None:
     """Raise UnavailableError unless every member understands this version of commands."""
     late = [each.name for each in node.cluster if cluster.lowest_version([each.id]) < needed]
     if late:

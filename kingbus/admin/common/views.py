@@ -15,11 +15,11 @@ from kingbus.membership.member import Member
 from kingbus.pb import record_pb2
 from kingbus.pb.command_pb2 import JoinToken, Promotion, ServerConfig, SourceChoice
 from kingbus.problems import Problem
-from kingbus.relay.file_content import gaps_of
-from kingbus.source.monitor.group_role import followed_role
-from kingbus.source.monitor.safety import safe_settings
+from kingbus.relay.file_content import iterate_missing_ranges
+from kingbus.source.monitor.group_role import group_role_to_follow
+from kingbus.source.monitor.safety import safe_semi_sync_settings
 from kingbus.state.backups import Backup
-from kingbus.state.contents import FIRST_POSITION
+from kingbus.state.contents import FIRST_EVENT_POSITION
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kingbus.source.choice.fitness import Judgement
     from kingbus.source.status import ReceiverStatus
     from kingbus.sql.session import BinlogEventRow
-    from kingbus.storage.at_rest import AtRestStatus
+    from kingbus.storage.at_rest import LogEncodingStatus
 
 
 def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.ChannelData]:
@@ -43,7 +43,7 @@ def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.
     `held` maps channel names to their states. A channel that is missing there is shown as empty.
     """
     return [
-        _channel(name, number, held.get(name) or RelayState(channel=number))
+        _describe_channel(name, number, held.get(name) or RelayState(channel=number))
         for name, number in {"": 0, **state.channels}.items()
     ]
 
@@ -76,7 +76,7 @@ def join_token(token: JoinToken, now: float) -> replies.TokenData:
     )
 
 
-def _channel(name: str, number: int, state: RelayState) -> replies.ChannelData:
+def _describe_channel(name: str, number: int, state: RelayState) -> replies.ChannelData:
     config = state.source_config
     return replies.ChannelData(
         name=name,
@@ -99,15 +99,15 @@ def members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
             id=schema.member_id_text(member.id),
             name=member.name,
             peer_urls=list(member.peer_urls),
-            admin_urls=_admin_urls(member, state),
+            admin_urls=_member_admin_urls(member, state),
             is_learner=member.learner,
-            version=_version(member, state),
+            version=_member_version(member, state),
         )
         for member in sorted(cluster, key=lambda member: member.name)
     ]
 
 
-def cluster_members(
+def describe_members_with_status(
     cluster: Cluster, state: RelayState, status: "NodeStatus"
 ) -> list[replies.ClusterMemberData]:
     """Describe all members, including which member leads and which members are up."""
@@ -121,7 +121,7 @@ def cluster_members(
     ]
 
 
-def _admin_urls(member: Member, state: RelayState) -> list[str]:
+def _member_admin_urls(member: Member, state: RelayState) -> list[str]:
     """Return the admin URLs that the member has announced, or else the URLs with which it was
     added.
     """
@@ -130,7 +130,7 @@ def _admin_urls(member: Member, state: RelayState) -> list[str]:
     return urls or list(member.admin_urls)
 
 
-def _version(member: Member, state: RelayState) -> str | None:
+def _member_version(member: Member, state: RelayState) -> str | None:
     attributes = state.members.get(member.id)
     return attributes.version or None if attributes is not None else None
 
@@ -150,7 +150,7 @@ def problems(raised: Iterable[Problem], member: str = "") -> list[replies.Proble
     ]
 
 
-def syncer_status(
+def describe_receiver_status(
     state: RelayState,
     receiver: "ReceiverStatus",
     identity: "ClusterIdentity",
@@ -196,7 +196,7 @@ def syncer_status(
         # Convert the source's binlog retention to the API's form. The receiver's value is negative
         # if the source keeps no files, and 0 if it keeps them forever.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
-        follows=(followed_role(config, source) or None) if config is not None else None,
+        follows=(group_role_to_follow(config, source) or None) if config is not None else None,
         code=receiver.code or None,
         hint=receiver.hint,
         chosen_because=choice.reason or None,
@@ -213,7 +213,7 @@ def syncer_status(
         given_up_gtid_set=str(state.given_up) if with_sets else "",
         problems=problems(receiver.problems),
         commits_are_safe=receiver.commits_are_safe,
-        safety_is_stored=bool(safe_settings(choice)),
+        safety_is_stored=bool(safe_semi_sync_settings(choice)),
         source_semi_sync=dict(choice.semi_sync) or None,
         promotion=promotion(choice.promotion) if choice.HasField("promotion") else None,
     )
@@ -251,7 +251,7 @@ def schedule(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
     return replies.ScheduleData(is_on=holder.schedule.is_on, events=events)
 
 
-def server_status(
+def describe_listener_status(
     state: RelayState, config: ServerConfig | None, *, running: bool
 ) -> replies.ServerStatusData:
     """Describe this node's listener for replicas. The list of replicas is left empty."""
@@ -269,7 +269,7 @@ def server_status(
     )
 
 
-_SET_CHARACTERS_MAX = 4000
+_SHOWN_GTID_SET_CHARACTERS_MAX = 4000
 """The longest GTID set text that is shown for a failover candidate, because a few hundred such sets
 must fit into a reply of 1 MiB.
 """
@@ -284,7 +284,9 @@ def candidate(
     choose.
     """
     sets = [str(found.missing_set), str(found.extra_set)]
-    missing, extra = (text if len(text) <= _SET_CHARACTERS_MAX else None for text in sets)
+    missing, extra = (
+        text if len(text) <= _SHOWN_GTID_SET_CHARACTERS_MAX else None for text in sets
+    )
     return replies.CandidateData(
         mysql_addr=found.address,
         verdict=found.verdict,
@@ -308,10 +310,10 @@ def replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
     """Describe the replicas attached to this node. Call this in a thread, because there may be
     thousands.
     """
-    return [replica_data(each) for each in attached]
+    return [describe_replica(each) for each in attached]
 
 
-def replica_data(replica: "ReplicaStatus") -> replies.ReplicaData:
+def describe_replica(replica: "ReplicaStatus") -> replies.ReplicaData:
     """Describe a replica that is attached to this node."""
     return replies.ReplicaData(
         uuid=replica.uuid,
@@ -333,7 +335,9 @@ def replica_data(replica: "ReplicaStatus") -> replies.ReplicaData:
     )
 
 
-def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.SeenReplicaData:
+def describe_known_replica(
+    replica: "SeenReplica", channel: str, now: float
+) -> replies.SeenReplicaData:
     """Build the API reply for a replica that has connected to the cluster at some time, as of the
     Unix time `now`.
     """
@@ -350,9 +354,9 @@ def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.Se
     )
 
 
-def archive_status(archive: "Archiver") -> replies.ArchiveData:
+def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
     """Describe the archive as this node knows it."""
-    status, end = archive.status(), archive_end(archive)
+    status, end = archive.status(), describe_archive_end(archive)
     return replies.ArchiveData(
         target=status.target,
         serving=status.serving,
@@ -372,15 +376,15 @@ def archive_status(archive: "Archiver") -> replies.ArchiveData:
     )
 
 
-def archive_end(archive: "Archiver") -> dict[str, str | None]:
+def describe_archive_end(archive: "Archiver") -> dict[str, str | None]:
     """Return the time and the GTID set up to which everything is archived, as fields of
     `ArchiveData`.
     """
-    until, gtids = archive.recoverable()
+    until, gtids = archive.latest_recoverable_point()
     return {"recoverable_until": schema.time_text(until), "recoverable_gtid_set": str(gtids)}
 
 
-def archived_file(
+def describe_archived_file(
     file: "ArchivedFile", *, previous_gtids: str, gtids: str
 ) -> replies.ArchivedFileData:
     """Describe an archived file, with the GTID set executed before the file and the set that it
@@ -405,10 +409,10 @@ def archived_file(
 
 def is_complete(row: record_pb2.FileRow) -> bool:
     """Return whether a binlog file is stored from its beginning and without a gap."""
-    return not (row.gaps or row.cut_position) and row.start_position <= FIRST_POSITION
+    return not (row.gaps or row.cut_position) and row.start_position <= FIRST_EVENT_POSITION
 
 
-def file_data(
+def describe_binlog_file(
     row: record_pb2.FileRow, *, previous_gtids: str | None, archived: bool | None
 ) -> replies.FileData:
     """Describe a binlog file in the log.
@@ -427,7 +431,7 @@ def file_data(
         last_time=schema.time_text(row.last_time),
         last_received=schema.time_text(row.last_received),
         closed=row.closed,
-        gaps=list(gaps_of(row)),
+        gaps=list(iterate_missing_ranges(row)),
         missing_before=str(missing_before(row)) or None,
         archived=archived,
     )
@@ -448,7 +452,7 @@ def events(found: "Iterable[BinlogEventRow]") -> list[replies.EventData]:
     ]
 
 
-def node_status(
+def describe_node_status(
     name: str,
     status: "NodeStatus",
     state: RelayState,
@@ -456,7 +460,7 @@ def node_status(
     cluster_id: int,
     version: str,
     raised: Sequence[Problem],
-    at_rest: "AtRestStatus | None" = None,
+    at_rest: "LogEncodingStatus | None" = None,
     copying: replies.CopyData | None = None,
     state_hash: str,
     recoveries: Sequence[replies.RecoveryData] = (),
@@ -482,8 +486,8 @@ def node_status(
         warnings=[each.text for each in raised],
         problems=problems(raised, name),
         copying=copying,
-        catch_up=_catch_up(status.catch_up),
-        at_rest=_at_rest(at_rest) if at_rest is not None else None,
+        catch_up=_describe_catch_up_progress(status.catch_up),
+        at_rest=_describe_storage_encoding(at_rest) if at_rest is not None else None,
         recoveries=list(recoveries),
         peer_tls=peer_tls,
         certificates=[
@@ -505,17 +509,17 @@ def peer_tls(cluster: Cluster, state: RelayState) -> replies.PeerTlsData | None:
     stored = state.peer_tls
     return replies.PeerTlsData(
         required=stored is not None and stored.required,
-        without=without_certificates(cluster, state),
+        without=members_without_certificates(cluster, state),
     )
 
 
-def without_certificates(cluster: Cluster, state: RelayState) -> list[str]:
+def members_without_certificates(cluster: Cluster, state: RelayState) -> list[str]:
     """Return the names of the members that have no peer certificate yet."""
     shown = {each.member_id for each in state.members.values() if each.peer_tls}
     return sorted(each.name for each in cluster if each.id not in shown)
 
 
-def _at_rest(status: "AtRestStatus") -> replies.AtRestData:
+def _describe_storage_encoding(status: "LogEncodingStatus") -> replies.AtRestData:
     counts = bool(status.level or status.key_id)
     return replies.AtRestData(
         compress="zstd" if status.level else "none",
@@ -532,7 +536,7 @@ def _at_rest(status: "AtRestStatus") -> replies.AtRestData:
     )
 
 
-def _catch_up(catch_up: "CatchUpProgress | None") -> replies.CatchUpData | None:
+def _describe_catch_up_progress(catch_up: "CatchUpProgress | None") -> replies.CatchUpData | None:
     if catch_up is None:
         return None
     return replies.CatchUpData(

@@ -15,11 +15,11 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.errors import KingbusError
 
-CHANGE_APPROVALS: Final = "/internal/source/approvals"
+CHANGE_APPROVALS_PATH: Final = "/internal/source/approvals"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NamedServers:
+class ApprovalChange:
     """The server addresses that a request approves for automatic failover, or removes from the
     approved list, if an administrator sends the request.
     """
@@ -29,7 +29,7 @@ class NamedServers:
     drop: Sequence[str] = ()
 
 
-def servers_named_in(request: object) -> NamedServers | None:
+def approval_change_for_request(request: object) -> ApprovalChange | None:
     """Return the addresses that a request adds or removes, or None if it does neither."""
     add: list[str] = []
     drop: list[str] = []
@@ -51,13 +51,13 @@ def servers_named_in(request: object) -> NamedServers | None:
             drop = [address]
         case _:
             return None
-    return NamedServers(channel=request.channel, add=add, drop=drop)
+    return ApprovalChange(channel=request.channel, add=add, drop=drop)
 
 
 @asynccontextmanager
-async def approving(
+async def update_approvals_around(
     forward: Callable[[str, str, object], Awaitable[Any]],
-    named: NamedServers | None,
+    named: ApprovalChange | None,
     *,
     is_admin: bool,
 ) -> AsyncIterator[None]:
@@ -70,7 +70,7 @@ async def approving(
 
     async def change(**fields: object) -> None:
         try:
-            await forward("PUT", CHANGE_APPROVALS, {"channel": named.channel, **fields})
+            await forward("PUT", CHANGE_APPROVALS_PATH, {"channel": named.channel, **fields})
         except UnavailableError as error:
             # Ignore an unknown operation, because a leader that runs kingbus 0.4.0 stores no
             # approvals.

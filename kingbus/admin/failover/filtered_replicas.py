@@ -8,12 +8,16 @@ from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
-from kingbus.state.command import WILDCARDS_VERSION
-from kingbus.state.filtered_replicas import FILTERED_MAX, filtered_as, with_filtered
-from kingbus.texts import shell_word
+from kingbus.state.command import TABLE_WILDCARDS_VERSION
+from kingbus.state.filtered_replicas import (
+    FILTERED_REPLICAS_MAX,
+    get_table_filter_user,
+    record_filtered_replica,
+)
+from kingbus.texts import quote_shell_word
 
-_ATTEMPTS: Final = 3
-_BYTES_MAX: Final = 512 << 10
+_STORE_ATTEMPTS_MAX: Final = 3
+_FILTERED_LIST_BYTES_MAX: Final = 512 << 10
 """The size limit for the list of filtered replicas, which is part of every stored relay state."""
 
 _log = get_logger("admin")
@@ -32,10 +36,10 @@ async def add(
     An existing entry is replaced only by a recovery, which passes `tables`.
     """
     choice = records.choice(config)
-    if filtered_as(choice, key) and not tables:
+    if get_table_filter_user(choice, key) and not tables:
         return
     is_too_new = (
-        has_wildcards_or_exclusions(tables) and records.lowest_version() < WILDCARDS_VERSION
+        has_wildcards_or_exclusions(tables) and records.lowest_version() < TABLE_WILDCARDS_VERSION
     )
     if is_too_new or not records.is_logged:
         raise ConflictError(
@@ -44,8 +48,10 @@ async def add(
         )
     others = [each for each in choice.filtered if each.server_uuid != key]
     size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))
-    if len(others) >= FILTERED_MAX or (others and tables and size > _BYTES_MAX):
-        oldest = shell_word(others[0].server_uuid)
+    if len(others) >= FILTERED_REPLICAS_MAX or (
+        others and tables and size > _FILTERED_LIST_BYTES_MAX
+    ):
+        oldest = quote_shell_word(others[0].server_uuid)
         raise ConflictError(
             f"{len(others)} servers are on record already as filtered replicas, which is the limit",
             hint=f"if the oldest no longer exists: kingbus source reseeded {oldest}",
@@ -54,7 +60,7 @@ async def add(
     _log.info("a replica reads only some tables, and cannot become the source", replica=key)
 
 
-async def remove(records: SourceRecords, config: SourceConfig, key: str) -> None:
+async def forget_filtered_replica(records: SourceRecords, config: SourceConfig, key: str) -> None:
     """Remove a server from the list of filtered replicas."""
     await _store(records, config, key, "")
 
@@ -67,7 +73,7 @@ async def _store(
     tables: Sequence[str] = (),
     since: bytes = b"",
 ) -> None:
-    for attempts_left in reversed(range(_ATTEMPTS)):
+    for attempts_left in reversed(range(_STORE_ATTEMPTS_MAX)):
         choice = records.choice(config)
         # If no source is chosen yet, write a record without one, because this change must not
         # choose a source.
@@ -75,7 +81,7 @@ async def _store(
             approved = choice.approved if choice.HasField("approved") else None
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
-            return await records.choose(with_filtered(choice, key, user, tables, since))
+            return await records.choose(record_filtered_replica(choice, key, user, tables, since))
         # Retry after a concurrent change, because the receiver also writes the record of the
         # source.
         except ChoiceChangedError:

@@ -17,36 +17,49 @@ from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.admin.failover.instances import Instances
-from kingbus.admin.failover.outages import Outages
-from kingbus.admin.failover.promotion_record import MAINTENANCE, schedule_of
+from kingbus.admin.failover.outages import OutageTracker
+from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT, event_schedule_to_record
 from kingbus.admin.failover.promotions import check_promotions_supported
-from kingbus.admin.failover.reach import LOST_COMMITS, SourceReach
-from kingbus.health.table import AWAIT_COOL_DOWN, END_MAINTENANCE, LIST_INSTANCES
+from kingbus.admin.failover.reach import LOST_COMMITS_REASON, SourceReach
+from kingbus.health.table import (
+    AWAIT_COOL_DOWN_ADVICE,
+    END_MAINTENANCE_COMMAND,
+    LIST_INSTANCES_COMMAND,
+)
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import members_of
-from kingbus.servers.semi_sync import SWITCH_ON
-from kingbus.servers.server_info import POSITION
+from kingbus.servers.group import known_group_members
+from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
+from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
-from kingbus.state.approvals import approve_command
+from kingbus.source.monitor.safety import explain_no_automatic_failover, note_unsafe
+from kingbus.state.approvals import format_approve_command
 from kingbus.state.choice import primary_evidence
-from kingbus.state.instances import FORMER_SOURCE, Instance, in_maintenance, to_rejoin
-from kingbus.state.promotion import last_failover, open_promotion, parse_cool_down
+from kingbus.state.instances import (
+    ROLE_FORMER_SOURCE,
+    Instance,
+    in_maintenance,
+    list_sources_to_rejoin,
+)
+from kingbus.state.promotion import (
+    get_last_failover_time,
+    get_unfinished_promotion,
+    parse_cool_down,
+)
 
 GUARDS_MAX: Final = 32
-GONE_SECONDS: Final = 5.0
-REACH_SECONDS: Final = 0.5
+GUARD_REPORT_EXPIRY_SECONDS: Final = 5.0
+SOURCE_PROBE_WAIT_SECONDS: Final = 0.5
 """How long the reply to a guard (the automatic failover process) waits for the nodes to try logging
 in to the source.
 """
-QUIET_SECONDS: Final = 1.0
+GUARD_LONG_POLL_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
-_UNCHECKED: Final = "the candidates are being checked"
-_NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
+_CANDIDATES_UNCHECKED_TEXT: Final = "the candidates are being checked"
+_NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`)"
 
-Presence: TypeAlias = Literal["down", "read-only", ""]
+FormerSourceState: TypeAlias = Literal["down", "read-only", ""]
 """The current state of a former source: `down`, `read-only`, or empty if neither is certain."""
 
 
@@ -64,7 +77,7 @@ class Guards:
         records: SourceRecords,
         reach: SourceReach,
         instances: Instances,
-        outages: Outages,
+        outages: OutageTracker,
     ) -> None:
         self._outages = outages
         self._instances = instances
@@ -87,38 +100,38 @@ class Guards:
     async def report(self, request: schema.GuardReport) -> dict[str, Any]:
         self._reports = dict(list(self._recent_reports().items())[:GUARDS_MAX])
         self._reports[request.name] = trio.current_time(), request
-        self._instances.watch.note_facts(request.facts)
+        self._instances.watch.store_guard_observations(request.facts)
         if request.is_leaving:
             del self._reports[request.name]
         elif request.source:
             await self._wait_for_source_change()
-        reach = await self._reach.now(seconds=REACH_SECONDS)
+        reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
         choice = self._relay.state.choice or SourceChoice()
         is_paused = in_maintenance(choice, time.time())
         last = choice.promotion
-        failed_over_at = last_failover(choice)
+        failed_over_at = get_last_failover_time(choice)
         return replies.GuardViewData(
             source=choice.address,
             reach=reach.state,
             reached_by=list(reach.reached_by),
-            obstacle=self._obstacle(),
+            obstacle=self._failover_obstacle(),
             promotion=views.promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
             # Send an empty list during maintenance. That pauses a guard of kingbus 0.3.0, which
             # outside a promotion changes only the servers in this list.
-            awaiting_rejoin=[] if is_paused else to_rejoin(choice),
+            awaiting_rejoin=[] if is_paused else list_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
             guards=sorted(self._recent_reports()),
             instances=self._instances.rows(),
-            semi_sync=self._reach.has_semi_sync and self._reach.is_pulled,
-            lost_commits=reach.lacks if reach.lacks == LOST_COMMITS else "",
+            semi_sync=self._reach.has_semi_sync and self._reach.is_replication_enabled,
+            lost_commits=reach.lacks if reach.lacks == LOST_COMMITS_REASON else "",
             keeps_instances=self._records.keeps_instances,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self._relay.state.last_gtid),
-            seconds_since_outage=self._outages.seconds_since_last(),
+            seconds_since_outage=self._outages.seconds_since_last_outage(),
             approved=self._instances.watch.approved(),
         ).model_dump()
 
@@ -130,8 +143,8 @@ class Guards:
         """
         state = self._relay.state
         choice = state.choice
-        with trio.move_on_after(0 if open_promotion(choice) else QUIET_SECONDS):
-            while self._reach.is_heard() and state.choice is choice:  # noqa: ASYNC110 - no event
+        with trio.move_on_after(0 if get_unfinished_promotion(choice) else GUARD_LONG_POLL_SECONDS):
+            while self._reach.is_source_sending() and state.choice is choice:  # noqa: ASYNC110 - no event
                 await trio.sleep(_POLL_SECONDS)
 
     @LeaderRoute(
@@ -149,7 +162,7 @@ class Guards:
                 # date.
                 choice.ClearField("schedule")
             elif request.schedule is not None and request.source == choice.address:
-                choice.schedule.CopyFrom(schedule_of(request.schedule))
+                choice.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
         check_promotions_supported(self._records)
         await self._records.amend(change)
@@ -181,11 +194,11 @@ class Guards:
         reports = [report for _, report in self._recent_reports().values()]
         current = [each for each in reports if each.source == choice.address]
         candidate = next((each.candidate for each in current if each.candidate), "")
-        obstacle = self._obstacle()
+        obstacle = self._failover_obstacle()
         if not reports:
-            obstacle = "; ".join(filter(None, (_NO_GUARD, obstacle)))
+            obstacle = "; ".join(filter(None, (_NO_GUARD_RUNNING_TEXT, obstacle)))
         elif not (obstacle or candidate):
-            obstacle = current[0].obstacle if current else _UNCHECKED
+            obstacle = current[0].obstacle if current else _CANDIDATES_UNCHECKED_TEXT
         return replies.FailoverReadinessData(
             is_guarded=choice.is_guarded,
             guards=sorted(each.name for each in reports),
@@ -204,34 +217,34 @@ class Guards:
                 "start kingbus source guard --as USER. To do without guards from now on, "
                 "start one and stop it with Ctrl-C"
             )
-        elif found.obstacle == MAINTENANCE:
-            action = END_MAINTENANCE
-        elif approve_command(address) in found.obstacle:
-            action = approve_command(address)
-        elif SWITCH_ON in found.obstacle:
-            action = SWITCH_ON
-        elif self._obstacle():
+        elif found.obstacle == MAINTENANCE_ON_TEXT:
+            action = END_MAINTENANCE_COMMAND
+        elif format_approve_command(address) in found.obstacle:
+            action = format_approve_command(address)
+        elif ENABLE_SEMI_SYNC_COMMAND in found.obstacle:
+            action = ENABLE_SEMI_SYNC_COMMAND
+        elif self._failover_obstacle():
             action = "remove that obstacle; if the source dies meanwhile, promote by hand"
         elif (seconds := parse_cool_down(found.obstacle)) is not None:
-            end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
-            action = AWAIT_COOL_DOWN
+            end = get_last_failover_time(self._relay.state.choice or SourceChoice()) + seconds
+            action = AWAIT_COOL_DOWN_ADVICE
             text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
             yield Problem(code="cool-down", subject=address, text=text)
-        elif found.obstacle == _UNCHECKED:
+        elif found.obstacle == _CANDIDATES_UNCHECKED_TEXT:
             action = "wait a few seconds; if this stays, read the guard's output"
         else:
-            action = LIST_INSTANCES
+            action = LIST_INSTANCES_COMMAND
         text = f"a dead source would not be replaced: {found.obstacle}"
         yield Problem(code="failover-unready", subject=address, text=text, action=action)
 
-    def former_sources(self) -> dict[str, Presence]:
+    def former_sources(self) -> dict[str, FormerSourceState]:
         """Return the state of each former source by address: down, read-only, or empty if neither
         is certain.
         """
-        entries = [each for each in self._records.instances() if each.role == FORMER_SOURCE]
-        return {each.address: self._presence(each) for each in entries}
+        entries = [each for each in self._records.instances() if each.role == ROLE_FORMER_SOURCE]
+        return {each.address: self._former_source_state(each) for each in entries}
 
-    def _presence(self, entry: Instance) -> Presence:
+    def _former_source_state(self, entry: Instance) -> FormerSourceState:
         watch = self._instances.watch
         reports = [report.facts for _, report in self._recent_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
@@ -246,20 +259,20 @@ class Guards:
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
     def _recent_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
-        since = trio.current_time() - GONE_SECONDS
+        since = trio.current_time() - GUARD_REPORT_EXPIRY_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 
-    def _obstacle(self) -> str:
+    def _failover_obstacle(self) -> str:
         state = self._relay.state
         config, choice = state.source_config, state.choice
         if config is None or not config.addresses:
             return "no source is stored"
-        if config.mode == POSITION:
+        if config.mode == POSITION_MODE:
             return "without GTIDs it is unknown where to continue at another server"
-        if members_of(config, state.source):
+        if known_group_members(config, state.source):
             return "the source's replication group chooses its own primary"
         if choice is None or not self._records.keeps_promotions:
             return "the relay has not pulled yet, or a member is too old"
         if in_maintenance(choice, time.time()):
-            return MAINTENANCE
-        return guard_obstacle(choice, config)
+            return MAINTENANCE_ON_TEXT
+        return explain_no_automatic_failover(choice, config)

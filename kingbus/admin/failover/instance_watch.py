@@ -14,56 +14,61 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.failover.suspects import Suspects, problem_of
+from kingbus.admin.failover.suspects import SuspectServerOperations, suspect_server_problem
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import LOGIN_REFUSALS, Problem
+from kingbus.problems import LOGIN_REFUSAL_CODES, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.facts import Facts
-from kingbus.servers.server_info import POSITION
-from kingbus.source.choice.candidates import ASK_SECONDS_MAX, seconds_to_wait
+from kingbus.servers.server_info import POSITION_MODE
+from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, login_timeout_seconds
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, missing_at
-from kingbus.source.choice.fitness import Flaw, Judgement, judge, recorded_obstacles
+from kingbus.source.choice.decision import Context, find_missing_gtids
+from kingbus.source.choice.fitness import Flaw, Judgement, judge, list_recorded_obstacles
 from kingbus.source.choice.inquiry import Identity, Login
 from kingbus.source.receiver import Receiver
-from kingbus.state.approvals import approve_command, approved_addresses
-from kingbus.state.identity import identity_of
+from kingbus.state.approvals import approved_addresses, format_approve_command
+from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import (
-    FORMER_SOURCE,
-    REPLICA,
-    SEEDING,
-    SOURCE,
+    ROLE_FORMER_SOURCE,
+    ROLE_REPLICA,
+    ROLE_SEEDING,
+    ROLE_SOURCE,
     Instance,
     in_maintenance,
 )
-from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import record_of
-from kingbus.texts import add_command, plain, shell_word, verify_command
+from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.state.suspects import find_server_record
+from kingbus.texts import (
+    escape_and_truncate,
+    instance_add_command,
+    instance_verify_command,
+    quote_shell_word,
+)
 
-FACTS_SECONDS: Final = 5.0
+GUARD_REPORT_VALID_SECONDS: Final = 5.0
 """How long a report about a database server from a guard (the automatic failover process) stays
 valid. An older report is ignored.
 """
-ASK_SECONDS: Final = 3.0
-COMPARE_SECONDS: Final = 30.0
+SERVER_POLL_INTERVAL_SECONDS: Final = 3.0
+HISTORY_COMPARE_INTERVAL_SECONDS: Final = 30.0
 """How often the transaction history of a healthy failover candidate is compared with the relay's.
 Each comparison may make the server read a binlog file.
 """
-OBSERVE_SECONDS: Final = 5.0
-SOURCE_SECONDS: Final = 60.0
+REPLICA_OBSERVE_INTERVAL_SECONDS: Final = 5.0
+SOURCE_OBSERVE_INTERVAL_SECONDS: Final = 60.0
 """How often the leader reads the source's start time and flush settings, to notice a crash that may
-have lost rows. `OBSERVE_SECONDS` is the same for replicas.
+have lost rows. `REPLICA_OBSERVE_INTERVAL_SECONDS` is the same for replicas.
 """
-REFUSED_SECONDS: Final = 60.0
+REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
-DOWN_SECONDS: Final = 10.0
+DOWN_REPORT_DELAY_SECONDS: Final = 10.0
 """A server is reported as a problem once it has been unreachable or unfit for this long."""
-REPLACED_SECONDS: Final = 30.0
+OLD_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
 """For this long after a promotion, the failed source counts as down unless it answers."""
 _TICK_SECONDS: Final = 1.0
-_SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
+_FAILED_LOGIN_CODES: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
 """The temporary obstacles to a promotion, such as a lock during a nightly backup, for which a
 replica is not reported as unfit.
@@ -86,18 +91,27 @@ class _LastLogin:
 
     def note(self, found: Judgement) -> None:
         self.found, self.at = found, trio.current_time()
-        self.silent_since = min(self.silent_since, self.at) if found.code in _SILENT else math.inf
+        self.silent_since = (
+            min(self.silent_since, self.at) if found.code in _FAILED_LOGIN_CODES else math.inf
+        )
 
     def is_older(self, seconds: float) -> bool:
         is_refused = self.found is not None and self.found.code == Code.REFUSED
-        return trio.current_time() - self.at >= (REFUSED_SECONDS if is_refused else seconds)
+        return trio.current_time() - self.at >= (
+            REFUSED_LOGIN_PAUSE_SECONDS if is_refused else seconds
+        )
 
 
 class InstanceWatch:
     """Monitors the recorded servers of one channel, and judges whether each could be promoted."""
 
     def __init__(
-        self, *, relay: ChannelLog, receiver: Receiver, identity: Identity, suspects: Suspects
+        self,
+        *,
+        relay: ChannelLog,
+        receiver: Receiver,
+        identity: Identity,
+        suspects: SuspectServerOperations,
     ) -> None:
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
@@ -111,7 +125,7 @@ class InstanceWatch:
         self._seen: dict[str, _LastLogin] = {}
         self._comparing = trio.Lock()
 
-    def note_facts(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
+    def store_guard_observations(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
         """Store the states of database servers that a guard (the automatic failover process) has
         reported.
 
@@ -125,7 +139,7 @@ class InstanceWatch:
 
     def facts(self, address: str) -> Facts | None:
         at, facts = self._facts.get(address, (-math.inf, None))
-        return facts if trio.current_time() - at < FACTS_SECONDS else None
+        return facts if trio.current_time() - at < GUARD_REPORT_VALID_SECONDS else None
 
     def is_replicating(self, address: str) -> bool | None:
         """Return whether one of a database server's replication channels is receiving and applying,
@@ -153,36 +167,36 @@ class InstanceWatch:
 
         `decision` is the comparison to use; by default it is the leader's last comparison.
         """
-        decision = decision or self._last_login_at(entry).found
+        decision = decision or self._last_login_result_for(entry).found
         facts = self.facts(entry.address)
-        if self._is_still_lost(entry, decision):
+        if self._is_old_source_still_down(entry, decision):
             return replace(decision or _lost_source_judgement(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
         return judge(
-            self._with_identity(entry),
+            self._fill_in_server_identity(entry),
             facts,
             decision,
             ours=self._relay_and_source_names(),
             waived=waived,
         )
 
-    def _is_still_lost(self, entry: Instance, found: Judgement | None) -> bool:
+    def _is_old_source_still_down(self, entry: Instance, found: Judgement | None) -> bool:
         """Return whether a former source is still down, so that it can be reported without the
         usual delay.
 
         `found` is the result of the leader's last login since the failover. Guards' reports are
         ignored just after a promotion, because they may date from before the server failed.
         """
-        if entry.role != FORMER_SOURCE:
+        if entry.role != ROLE_FORMER_SOURCE:
             return False
         choice = self._relay.state.choice or SourceChoice()
-        is_recent = time.time() - choice.promotion.time < REPLACED_SECONDS
+        is_recent = time.time() - choice.promotion.time < OLD_SOURCE_ASSUMED_DOWN_SECONDS
         is_just_lost = (
             entry.awaits_rejoin
             and not entry.held
             and entry.address == choice.promotion.replaces
-            and (is_recent or open_promotion(choice) is not None)
+            and (is_recent or get_unfinished_promotion(choice) is not None)
         )
         if found is None:
             return is_just_lost and not self._has_answered_since(entry, choice.promotion.time)
@@ -195,14 +209,17 @@ class InstanceWatch:
         """
         reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
         age = trio.current_time() - reported_at
-        return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
+        return (
+            age < GUARD_REPORT_VALID_SECONDS
+            and time.time() - age > unix_time + GUARD_REPORT_VALID_SECONDS
+        )
 
-    def _with_identity(self, entry: Instance) -> Instance:
+    def _fill_in_server_identity(self, entry: Instance) -> Instance:
         """Add the server's UUID to the record of a server whose data may differ from the source's,
         taking the UUID from the server that was last seen at that address.
         """
         choice = self._relay.state.choice or SourceChoice()
-        record = record_of(choice, entry.identity, entry.address)
+        record = find_server_record(choice, entry.identity, entry.address)
         return replace(entry, identity=record.identity) if entry.doubt else entry
 
     def _relay_and_source_names(self) -> frozenset[str]:
@@ -213,7 +230,7 @@ class InstanceWatch:
         choice = self._receiver.records.choice(config)
         ours = {
             self._identity.server_uuid_of(config).lower(),
-            identity_of("", self._identity.server_id_of(config)),
+            derive_server_identity("", self._identity.server_id_of(config)),
             *config.addresses,
             *(name for each in choice.retired for name in (each.address, each.server_uuid)),
             choice.server_uuid,
@@ -224,30 +241,32 @@ class InstanceWatch:
         """Yield the health problems of all recorded database servers other than the source, and a
         problem for each server whose rows may differ from the source's.
         """
-        entries = [self._with_identity(each) for each in self._receiver.records.instances()]
-        yield from filter(None, (problem_of(each, entries) for each in entries))
+        entries = [
+            self._fill_in_server_identity(each) for each in self._receiver.records.instances()
+        ]
+        yield from filter(None, (suspect_server_problem(each, entries) for each in entries))
         choice = self._relay.state.choice
         is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
         guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
         for entry in self._watched_instances():
-            seen, facts = self._last_login_at(entry), self.facts(entry.address)
+            seen, facts = self._last_login_result_for(entry), self.facts(entry.address)
             found = seen.found or Judgement(verdict="unchecked")
-            is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
-            if self._is_still_lost(entry, seen.found):
-                yield _down_problem(
+            is_down = facts is None and seen.at - seen.silent_since >= DOWN_REPORT_DELAY_SECONDS
+            if self._is_old_source_still_down(entry, seen.found):
+                yield _build_server_down_problem(
                     entry, seen.found or _lost_source_judgement(entry), guards_act=guards_act
                 )
             # A refused login is not reported for a configured address that never accepted one,
             # because that server may get the account later.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
-                yield _down_problem(entry, found, guards_act=guards_act)
+                yield _build_server_down_problem(entry, found, guards_act=guards_act)
             # Report an unapproved address only if no guard reports on the server, because a guard
             # that was given the address with --candidate watches it even without an approval.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved_problem(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
             yield from _problems_for_operator(entry, identity)
-            if facts is not None and not any(recorded_obstacles(entry, identity)):
+            if facts is not None and not any(list_recorded_obstacles(entry, identity)):
                 yield from self._unfit_problems(entry, seen)
 
     def _unfit_problems(self, entry: Instance, seen: _LastLogin) -> Iterator[Problem]:
@@ -255,13 +274,14 @@ class InstanceWatch:
         another is fit.
         """
         found, now = self.judged(entry, waived=_TEMPORARY_FLAWS), trio.current_time()
-        is_unfit = entry.role == REPLICA and found.verdict == "unfit"
+        is_unfit = entry.role == ROLE_REPLICA and found.verdict == "unfit"
         seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
-        if now - seen.unfit_since >= DOWN_SECONDS:
+        if now - seen.unfit_since >= DOWN_REPORT_DELAY_SECONDS:
             yield Problem(
                 code="instance-unfit",
                 subject=entry.address,
-                text=f"{entry.address} could not be promoted: {plain(found.reason, 500)}",
+                text=f"{entry.address} could not be promoted: "
+                f"{escape_and_truncate(found.reason, 500)}",
             )
 
     async def compare(self) -> None:
@@ -271,7 +291,7 @@ class InstanceWatch:
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
             for entry in self._watched_instances():
-                seen = self._last_login_at(entry)
+                seen = self._last_login_result_for(entry)
                 if seen.at <= began and seen.is_older(0):
                     seen.observed_at = -math.inf
                     nursery.start_soon(self._ask, entry.address, seen, True)
@@ -292,7 +312,7 @@ class InstanceWatch:
         """
         state, now = self._relay.state, trio.current_time()
         session, at = self._source_observed
-        is_due = session != state.session or now - at >= SOURCE_SECONDS
+        is_due = session != state.session or now - at >= SOURCE_OBSERVE_INTERVAL_SECONDS
         if not (is_due and state.choice and self._receiver.link().is_running):
             return []
         self._source_observed = state.session, now
@@ -313,17 +333,21 @@ class InstanceWatch:
                     if not self._comparing.locked():
                         self._seen.clear()
                     continue
-                self._seen = {each.address: self._last_login_at(each) for each in entries}
+                self._seen = {each.address: self._last_login_result_for(each) for each in entries}
                 # If the source refuses the login, do not try the replicas. They have replicated the
                 # changed password, and also the limit of failed logins that locks the account.
-                is_denied = any(each.code in LOGIN_REFUSALS for each in status.problems)
-                if is_denied or open_promotion(self._relay.state.choice):
+                is_denied = any(each.code in LOGIN_REFUSAL_CODES for each in status.problems)
+                if is_denied or get_unfinished_promotion(self._relay.state.choice):
                     continue
                 for address, seen in self._seen.items():
                     has_facts = address in self._facts
                     is_fit = has_facts and seen.found is not None and seen.found.is_promotable
                     if (
-                        seen.is_older(COMPARE_SECONDS if is_fit else ASK_SECONDS)
+                        seen.is_older(
+                            HISTORY_COMPARE_INTERVAL_SECONDS
+                            if is_fit
+                            else SERVER_POLL_INTERVAL_SECONDS
+                        )
                         and not seen.is_asked
                     ):
                         nursery.start_soon(self._ask, address, seen, has_facts)
@@ -332,10 +356,10 @@ class InstanceWatch:
         return [
             each
             for each in self._receiver.records.instances()
-            if each.role not in {SOURCE, SEEDING}
+            if each.role not in {ROLE_SOURCE, ROLE_SEEDING}
         ]
 
-    def _last_login_at(self, entry: Instance) -> _LastLogin:
+    def _last_login_result_for(self, entry: Instance) -> _LastLogin:
         key = entry.identity, entry.role, entry.started, self._relay.state.source_config
         if entry.address not in self._seen or self._seen[entry.address].key != key:
             self._seen[entry.address] = _LastLogin(key=key)
@@ -345,21 +369,24 @@ class InstanceWatch:
         login = Login(config=self._relay.state.source_config or SourceConfig(), address=address)
         seen.is_asked = True
         try:
-            if compares and login.config.mode != POSITION:
+            if compares and login.config.mode != POSITION_MODE:
                 context = Context(is_failover=True, is_operator=True)
                 # Skip this comparison if the relay's own log cannot be read.
                 with contextlib.suppress(KingbusError):
                     seen.note((await self._receiver.candidates.compare([login], context))[0])
             else:
-                seen.note(await self._identify(login))
+                seen.note(await self._identify_server(login))
             has_answered = seen.found is not None and bool(seen.found.version)
-            if has_answered and trio.current_time() - seen.observed_at >= OBSERVE_SECONDS:
+            if (
+                has_answered
+                and trio.current_time() - seen.observed_at >= REPLICA_OBSERVE_INTERVAL_SECONDS
+            ):
                 seen.observed_at = trio.current_time()
                 await self._suspects.observe(login, self._relay_and_source_names())
         finally:
             seen.is_asked = False
 
-    async def _identify(self, login: Login) -> Judgement:
+    async def _identify_server(self, login: Login) -> Judgement:
         """Find out which server answers at an address, without comparing histories."""
         inquiry, address = self._receiver.inquiry, login.address
         info, failure = None, None
@@ -367,7 +394,9 @@ class InstanceWatch:
             known, info, failure = poll.known, poll.report.info, poll.report.failure
         else:
             known = inquiry.known(login)
-            with trio.move_on_after(seconds_to_wait(login.config, ASK_SECONDS_MAX)):
+            with trio.move_on_after(
+                login_timeout_seconds(login.config, CANDIDATE_QUERY_SECONDS_MAX)
+            ):
                 try:
                     info = await inquiry.info(login)
                 except KingbusError as error:
@@ -378,7 +407,7 @@ class InstanceWatch:
                 code=Flaw.UNSEEN,
                 version=info.version,
                 server_uuid=info.server_uuid,
-                missing=missing_at(known, info).count(),
+                missing=find_missing_gtids(known, info).count(),
             )
         reason = str(failure or f"{address}: no answer")
         if isinstance(failure, SourceBusyError):
@@ -393,9 +422,10 @@ def _unapproved_problem(address: str) -> Problem:
         code="instance-unfit",
         subject=address,
         text=f"guards do not watch {address}, because no administrator has approved its address",
-        action=approve_command(address),
+        action=format_approve_command(address),
         advice="if it is one of your servers, run this with the role admin: "
-        f"`{approve_command(address)}`. If not: `kingbus instance remove {shell_word(address)}`",
+        f"`{format_approve_command(address)}`. If not: `kingbus "
+        f"instance remove {quote_shell_word(address)}`",
     )
 
 
@@ -407,15 +437,15 @@ def _lost_source_judgement(entry: Instance) -> Judgement:
     return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
 
 
-def _down_problem(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
-    word = shell_word(entry.address)
+def _build_server_down_problem(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
+    word = quote_shell_word(entry.address)
     state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == Code.REFUSED:
         state = "refuses the relay's login, and may be another server now"
         action = f"give {entry.address} the account with which the relay logs in to the source"
     elif entry.awaits_rejoin and guards_act and not (entry.held or entry.is_wiped):
         action += "; a guard then makes it a replica"
-    elif entry.role == FORMER_SOURCE:
+    elif entry.role == ROLE_FORMER_SOURCE:
         action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"
     return Problem(
         code="instance-down",
@@ -433,7 +463,7 @@ def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
     `identity` identifies the server that now answers at the entry's address, and is empty if
     unknown.
     """
-    address, word = entry.address, shell_word(entry.address)
+    address, word = entry.address, quote_shell_word(entry.address)
     seed, remove = f"kingbus instance seed {word} --as USER", f"kingbus instance remove {word}"
     is_stranger = identity and entry.identity not in {"", identity}
     if is_stranger or entry.is_wiped:
@@ -444,7 +474,7 @@ def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
             text=f"{address} {what if is_stranger else 'was wiped'}; guards leave it alone",
             action=seed,
             advice=f"if it is empty: `{seed}`; to replace its data, add --erase. Once it has all "
-            f"data: `{add_command(address)}`, then `{verify_command(address)}`. "
+            f"data: `{instance_add_command(address)}`, then `{instance_verify_command(address)}`. "
             f"If it does not belong here: `{remove}`",
         )
     elif entry.held:

@@ -16,42 +16,42 @@ from kingbus.admin.api.errors import (
     UnavailableError,
 )
 from kingbus.admin.common import views
-from kingbus.admin.common.operation import LeaderCall, LeaderRoute, Repeat
+from kingbus.admin.common.operation import LeaderCall, LeaderRoute, RepeatedRequestRule
 from kingbus.admin.failover import filtered_replicas
-from kingbus.admin.failover.approvals import CHANGE_APPROVALS
+from kingbus.admin.failover.approvals import CHANGE_APPROVALS_PATH
 from kingbus.admin.failover.instance_watch import InstanceWatch
 from kingbus.admin.failover.promotion_record import open_promotion_error
-from kingbus.admin.failover.source_switch import SourceFailover, next_candidate, with_addresses
+from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses, next_candidate
 from kingbus.admin.failover.stored_source import StoredSource
 from kingbus.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import candidates_of
+from kingbus.servers.group import candidate_source_addresses
 from kingbus.servers.server_info import (
-    POSITION,
+    POSITION_MODE,
 )
-from kingbus.source.choice.candidates import unnamed, with_advice
-from kingbus.source.choice.fitness import Flaw, Judgement, ranked
+from kingbus.source.choice.candidates import add_command_hint, unnamed
+from kingbus.source.choice.fitness import Flaw, Judgement, rank_for_failover
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
 from kingbus.state import instances, suspects
-from kingbus.state.approvals import approve_command, change_approvals
-from kingbus.state.command import CANDIDATES_VERSION
-from kingbus.state.contents import copy_of
+from kingbus.state.approvals import change_approvals, format_approve_command
+from kingbus.state.command import CANDIDATE_PRIORITY_VERSION
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import (
     PRIORITY_DEFAULT,
-    REPLICA,
-    SEEDING,
-    SOURCE,
+    ROLE_REPLICA,
+    ROLE_SEEDING,
+    ROLE_SOURCE,
     IllegalEditError,
     Instance,
     instances_of,
 )
-from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import REASON_CHARS_MAX, record_of, suspicion_of
-from kingbus.texts import for_channel, plain
+from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.state.suspects import REASON_CHARS_MAX, describe_data_loss_risk, find_server_record
+from kingbus.texts import add_channel_option, escape_and_truncate
 
-INSTANCES: Final = "/instances"
-CANDIDATES: Final = "/binlog/syncer/candidates"
-NOTE_FILTERED: Final = "/internal/source/filtered"
+INSTANCES_PATH: Final = "/instances"
+CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
+FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 
 
 class Instances:
@@ -81,12 +81,12 @@ class Instances:
         promoted.
         """
         entries, channel = self._records.instances(), self._stored.channel_name()
-        judged = {each.address: each for each in ranked(map(self.watch.judged, entries))}
+        judged = {each.address: each for each in rank_for_failover(map(self.watch.judged, entries))}
         approved, choice = self.watch.approved(), self._relay.state.choice or SourceChoice()
         return [
-            _row(
+            _build_instance_reply(
                 each,
-                record_of(choice, each.identity, each.address),
+                find_server_record(choice, each.identity, each.address),
                 judged[each.address],
                 channel,
                 is_approved=each.address in approved,
@@ -95,7 +95,7 @@ class Instances:
             for each in entries
         ]
 
-    @LeaderCall("GET", INSTANCES)
+    @LeaderCall("GET", INSTANCES_PATH)
     async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
         if request.compare:
             await self.watch.compare()
@@ -103,7 +103,7 @@ class Instances:
 
     @LeaderRoute(
         "PUT",
-        INSTANCES,
+        INSTANCES_PATH,
         name="edit_instance",
         role=Role.OPERATE,
         summary="Record an instance, or change its entry",
@@ -113,7 +113,7 @@ class Instances:
     )
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
-        if self._records.lowest_version() < CANDIDATES_VERSION:
+        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
             # Drop the flag that lets a guard make the source writable, because older nodes cannot
             # store it. Until all nodes are upgraded, an operator must do that.
             changes.pop("awaits_opening", None)
@@ -131,23 +131,27 @@ class Instances:
             entries = instances_of(choice, self._relay.state.source_config)
             entry = next((each for each in entries if each.address == request.address), None)
             if entry is None and changes.keys() == {"address", "priority"}:
-                raise _not_recorded(request.address)
+                raise _server_not_recorded_error(request.address)
             if request.if_role and (entry is None or entry.role != request.if_role):
                 raise ConflictError(f"{request.address} no longer has the role {request.if_role}")
-            promotion = open_promotion(choice)
+            promotion = get_unfinished_promotion(choice)
             if request.role and promotion is not None and promotion.candidate == request.address:
                 raise ConflictError(f"{request.address} is being promoted")
             try:
                 instances.edit(choice, entry or Instance(address=request.address), changes)
             except IllegalEditError as error:
                 raise ConflictError(str(error), hint=error.hint) from error
-            if request.inherits and request.identity and self._records.keeps_suspects:
-                reason = plain(request.inherits, REASON_CHARS_MAX)
+            if request.inherits and request.identity and self._records.can_record_row_loss:
+                reason = escape_and_truncate(request.inherits, REASON_CHARS_MAX)
                 suspects.mark(choice, request.identity, reason, request.address)
 
         self._check_instances_supported()
         for each in self._records.instances():
-            if (each.address, each.role, request.role) == (request.address, SEEDING, REPLICA):
+            if (each.address, each.role, request.role) == (
+                request.address,
+                ROLE_SEEDING,
+                ROLE_REPLICA,
+            ):
                 # Clear the record of a diverged history when seeding ends, because a cloned server
                 # keeps its UUID but no longer has the old history.
                 await self._records.settle(request.identity or each.identity)
@@ -164,14 +168,14 @@ class Instances:
         "verifies certificates.",
     )
     async def approve(self, request: schema.ApproveInstance) -> str:
-        if self._records.lowest_version() < CANDIDATES_VERSION:
+        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
             raise ConflictError(
                 "a member is too old to store approvals, so every recorded address is approved",
                 hint="kingbus cluster upgrade-check",
             )
         return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
 
-    @LeaderCall("PUT", CHANGE_APPROVALS)
+    @LeaderCall("PUT", CHANGE_APPROVALS_PATH)
     async def change_approvals(self, request: schema.ChangeApprovals) -> str:
         """Add or drop the server addresses at which guards (the automatic failover processes) may
         log in. Does nothing while a node is too old to store them.
@@ -186,16 +190,16 @@ class Instances:
                 stores_list=request.stores_list,
             )
 
-        if self._records.lowest_version() < CANDIDATES_VERSION:
+        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
             return ""
         if self._relay.state.choice is None:
             async with self._stored.lock:
-                await self._begin_choice(change)
+                await self._store_first_source_choice(change)
         if self._relay.state.choice is not None:
             await self._records.amend(change)
         return ""
 
-    async def _begin_choice(self, change: Callable[[SourceChoice], None]) -> None:
+    async def _store_first_source_choice(self, change: Callable[[SourceChoice], None]) -> None:
         """Store the log's first `SourceChoice`, if approvals must be recorded before replication
         has begun.
         """
@@ -203,7 +207,7 @@ class Instances:
         if state.choice is not None:
             return
         implied = self._records.choice(state.source_config or SourceConfig())
-        first = copy_of(implied) if implied.address else SourceChoice()
+        first = copy_protobuf_message(implied) if implied.address else SourceChoice()
         change(first)
         if first.HasField("approved"):
             # Ignore a concurrent change: if the receiver stored the record of the source first, the
@@ -234,7 +238,7 @@ class Instances:
         until = int(time.time()) + request.seconds if request.seconds else 0
 
         def change(choice: SourceChoice) -> None:
-            promotion = open_promotion(choice)
+            promotion = get_unfinished_promotion(choice)
             if until and promotion is not None and promotion.by_guard:
                 # Refuse maintenance during an automatic promotion, because stopping the promotion
                 # halfway would leave no primary.
@@ -245,15 +249,15 @@ class Instances:
         await self._records.amend(change)
         return schema.time_text(until) or ""
 
-    @LeaderCall("GET", CANDIDATES)
+    @LeaderCall("GET", CANDIDATES_PATH)
     async def candidates(self, request: schema.CompareCandidates) -> list[dict[str, Any]]:
         """Compare the candidates for the next source, best first; changes nothing."""
         stored = self._stored.config()
-        if stored.mode == POSITION:
+        if stored.mode == POSITION_MODE:
             raise ConflictError("without GTIDs it is unknown which transactions another server has")
-        addresses = candidates_of(stored, self._relay.state.source)
+        addresses = candidate_source_addresses(stored, self._relay.state.source)
         entries = {each.address: each for each in self._records.instances()}
-        asked = with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
+        asked = copy_with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
         found = await self._failover.compare(
             stored if request.to else asked, self._stored.password(), request
         )
@@ -262,12 +266,12 @@ class Instances:
         if not request.to:
             await self.watch.observe(each.address for each in found if each.is_promotable)
             entries = {each.address: each for each in self._records.instances()}
-            found = ranked(
+            found = rank_for_failover(
                 self._judge_manual_promotion(entries.get(each.address), each) for each in found
             )
         choice = self._records.choice(stored)
         following = next_candidate(addresses, choice.address)
-        advised = [with_advice(each, self._stored.channel_name()) for each in found]
+        advised = [add_command_hint(each, self._stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
                 views.candidate(each, stored=stored.addresses, following=following).model_dump()
@@ -275,7 +279,7 @@ class Instances:
                 for each in advised
             ]
         )
-        return with_replicas(rows, request.replicas, self._stored.channel_name())
+        return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
 
     def _judge_manual_promotion(self, entry: Instance | None, compared: Judgement) -> Judgement:
         """Judge a server for a manual promotion.
@@ -283,14 +287,14 @@ class Instances:
         An operator does not need the record's `may_promote` permission. A guard's report is not
         needed either, because the command reads the server's state itself.
         """
-        if entry is None or entry.role == SOURCE or not compared.is_promotable:
+        if entry is None or entry.role == ROLE_SOURCE or not compared.is_promotable:
             return compared
         found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED, Flaw.RESTORED})
         return replace(compared, priority=entry.priority) if found.code == Flaw.UNSEEN else found
 
     @LeaderRoute(
         "DELETE",
-        CANDIDATES,
+        CANDIDATES_PATH,
         role=Role.OPERATE,
         summary="Stop asking a candidate or a former source",
     )
@@ -311,7 +315,7 @@ class Instances:
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
                 await self._stored.propose(
-                    Command(source_config=with_addresses(stored, list(left)))
+                    Command(source_config=copy_with_addresses(stored, list(left)))
                 )
             if self._records.keeps_promotions:
                 await self._records.amend(
@@ -321,17 +325,17 @@ class Instances:
 
     @LeaderRoute(
         "DELETE",
-        INSTANCES,
+        INSTANCES_PATH,
         role=Role.OPERATE,
         summary="Forget an instance",
-        repeat=Repeat(refused=404),
+        repeat=RepeatedRequestRule(refused=404),
     )
     async def remove_instance(self, request: schema.NameInstance) -> str:
         if all(each.address != request.address for each in self._records.instances()):
-            raise _not_recorded(request.address)
+            raise _server_not_recorded_error(request.address)
         return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
 
-    @LeaderCall("PUT", NOTE_FILTERED)
+    @LeaderCall("PUT", FILTERED_REPLICA_PATH)
     async def note_filtered(self, request: schema.FilteredReplica) -> str:
         """Record that a replica receives only some tables and so must not become the source. This
         happens before the replica is sent its first filtered event.
@@ -353,15 +357,15 @@ def _blocking_suspect_reason(choice: SourceChoice, found: Judgement) -> str | No
     """Return why a candidate's rows may differ from the source's, if a manual promotion would
     refuse the candidate for that reason.
     """
-    reason = suspicion_of(choice, found.server_uuid.lower())
-    return None if reason in {"", suspects.LEFT_OUT} else reason
+    reason = describe_data_loss_risk(choice, found.server_uuid.lower())
+    return None if reason in {"", suspects.SKIPPED_TRANSACTIONS_REASON} else reason
 
 
-def _not_recorded(address: str) -> NotFoundError:
+def _server_not_recorded_error(address: str) -> NotFoundError:
     return NotFoundError(f"{address} is not recorded", hint="kingbus instance list")
 
 
-def _row(
+def _build_instance_reply(
     entry: Instance,
     record: ServerRecord,
     found: Judgement,
@@ -371,16 +375,16 @@ def _row(
     is_replicating: bool | None,
 ) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
-    if entry.role == SOURCE:
+    if entry.role == ROLE_SOURCE:
         reason = "it is the source"
         if entry.doubt:
             reason += f", and {'is' if entry.suspect else 'may be'} suspect: {entry.doubt}"
         if not is_approved:
             reason += ", but no administrator has approved its address for guards"
-            hint = approve_command(entry.address)
+            hint = format_approve_command(entry.address)
     elif not is_approved and found.code == Flaw.UNSEEN:
         reason = "guards do not log in there, because no administrator has approved the address"
-        hint = approve_command(entry.address)
+        hint = format_approve_command(entry.address)
     elif found.code == Flaw.UNSEEN:
         reason = "no guard has checked it yet"
         hint = "unless one runs: kingbus source guard --as USER"
@@ -395,8 +399,8 @@ def _row(
         verdict=found.verdict,
         code=found.code,
         # Shorten the reason, because it may quote a GTID set of any length.
-        reason=plain(reason, 2000),
-        hint=for_channel(hint, channel) if len(hint) <= 2000 else "",
+        reason=escape_and_truncate(reason, 2000),
+        hint=add_channel_option(hint, channel) if len(hint) <= 2000 else "",
         version=found.version or None,
         seconds_behind=found.seconds_behind,
         missing_transactions=found.missing,
@@ -404,7 +408,7 @@ def _row(
     )
 
 
-def with_replicas(
+def add_unchecked_replica_rows(
     rows: list[dict[str, Any]], replicas: list[str], channel: str
 ) -> list[dict[str, Any]]:
     """Return the compared candidates, plus an unchecked row for each replica that is not among
@@ -412,7 +416,9 @@ def with_replicas(
     """
     listed = {each["mysql_addr"] for each in rows}
     others = [
-        views.candidate(with_advice(unnamed(each), channel), stored=(), following="").model_dump()
+        views.candidate(
+            add_command_hint(unnamed(each), channel), stored=(), following=""
+        ).model_dump()
         for each in replicas
         if each not in listed
     ]

@@ -10,14 +10,14 @@ from typing import Final
 
 import trio
 
-OUTAGE_SECONDS: Final = 10.0
+LEADERLESS_OUTAGE_SECONDS: Final = 10.0
 """The cluster counts as out of service once it has had no leader for this long. A shorter time is
 an ordinary election, and too short for an operator to act.
 """
 _TICK_SECONDS: Final = 0.5
 
 
-class Outages:
+class OutageTracker:
     """Tracks when the cluster last had no leader for a long time.
 
     `has_leader` returns whether this node currently knows a leader.
@@ -32,17 +32,17 @@ class Outages:
     async def run(self) -> None:
         """Check regularly whether there is a leader. Never returns."""
         while True:
-            self._note()
+            self._update_outage_times()
             await trio.sleep(_TICK_SECONDS)
 
-    def seconds_since_last(self) -> float:
+    def seconds_since_last_outage(self) -> float:
         """Return how long ago the last outage ended; 0 while it lasts."""
-        self._note()
+        self._update_outage_times()
         return max(0.0, trio.current_time() - self._ended_at)
 
-    def _note(self) -> None:
+    def _update_outage_times(self) -> None:
         now = trio.current_time()
         if self._has_leader():
-            if now - self._led_at > OUTAGE_SECONDS:
+            if now - self._led_at > LEADERLESS_OUTAGE_SECONDS:
                 self._ended_at = now
             self._led_at = now

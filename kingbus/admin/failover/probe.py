@@ -16,13 +16,13 @@ from kingbus.servers.wire.driver import LoginProgress
 from kingbus.source.choice.inquiry import Login
 from kingbus.source.monitor.restarts import RestartDetector, ServerProcess, UnverifiedReason
 from kingbus.source.receiver import Receiver
-from kingbus.state.promotion import SWITCHED
+from kingbus.state.promotion import PROMOTION_SWITCHED
 
-LOGIN_SECONDS: Final = 3.0
+PROBE_LOGIN_TIMEOUT_SECONDS: Final = 3.0
 """The timeout for a test login to the source, unless `connect-timeout` allows more. A source that
 answers no node within this time counts as lost.
 """
-SPARE_SECONDS: Final = 0.25
+SPARE_CONNECTION_WAIT_SECONDS: Final = 0.25
 """How long a check of the source waits for the connection that is kept open as a spare, before it
 also tries a new login.
 """
@@ -30,7 +30,7 @@ FROZEN_MEMORY_SECONDS: Final = 60.0
 """How long later checks of the source remember that an open connection to it had stopped
 answering.
 """
-_NO_SUCH_ACCOUNT: Final = frozenset((1045, 1130, 1698))
+_UNKNOWN_ACCOUNT_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
 
 Answer: TypeAlias = Literal[
     "writable",
@@ -85,19 +85,21 @@ class Probe:
 
     async def run(self) -> None:
         had_dump = self._receiver.link().is_running
-        seconds = max(LOGIN_SECONDS, self.login.config.connect_timeout)
+        seconds = max(PROBE_LOGIN_TIMEOUT_SECONDS, self.login.config.connect_timeout)
         try:
             with trio.move_on_after(seconds) as scope:
                 async with trio.open_nursery() as nursery:
-                    head_start = trio.move_on_after(SPARE_SECONDS)
-                    nursery.start_soon(self._ask_spare, scope, head_start)
+                    head_start = trio.move_on_after(SPARE_CONNECTION_WAIT_SECONDS)
+                    nursery.start_soon(self._query_spare_connection, scope, head_start)
                     with head_start:
                         await trio.sleep_forever()
                     answer = await self._log_in()
                     self.answer = self.answer or answer
                     scope.cancel()
-            has_silent_dump = had_dump and self._receiver.link().silent_seconds >= self._seconds()
-            self.answer = self.answer or self._after_timeout(has_silent_dump=has_silent_dump)
+            has_silent_dump = (
+                had_dump and self._receiver.link().silent_seconds >= self._elapsed_seconds()
+            )
+            self.answer = self.answer or self._classify_own_timeout(has_silent_dump=has_silent_dump)
         finally:
             self.ended_at = trio.current_time()
             self.ended.set()
@@ -111,19 +113,23 @@ class Probe:
             if doubt and (doubt, self.answer) != ("restarted", "read-only"):
                 return doubt
         elif self.login.config.semi_sync and self._receiver.inquiry.down_since is not None:
-            if self._refusal in _NO_SUCH_ACCOUNT:
+            if self._refusal in _UNKNOWN_ACCOUNT_ERROR_CODES:
                 return "locked-out"
             if self.answer == "busy":
                 return "restarted"
         return self.answer or "unknown"
 
-    def _seconds(self) -> float:
+    def _elapsed_seconds(self) -> float:
         return trio.current_time() - self.began_at
 
-    async def _ask_spare(self, probing: trio.CancelScope, head_start: trio.CancelScope) -> None:
+    async def _query_spare_connection(
+        self, probing: trio.CancelScope, head_start: trio.CancelScope
+    ) -> None:
         self.is_spare_silent = True
         is_read_only = await self._receiver.spare.is_read_only()
-        self.is_spare_silent = is_read_only is None and self._seconds() >= SPARE_SECONDS
+        self.is_spare_silent = (
+            is_read_only is None and self._elapsed_seconds() >= SPARE_CONNECTION_WAIT_SECONDS
+        )
         if is_read_only is None:
             head_start.cancel()
         else:
@@ -146,28 +152,32 @@ class Probe:
         except SourceUnreachableError:
             # A cancellation also closes the socket, and must not count as an unreachable source.
             await trio.lowlevel.checkpoint_if_cancelled()
-            return None if 0 < self.login.config.connect_timeout <= self._seconds() else "none"
+            return (
+                None if 0 < self.login.config.connect_timeout <= self._elapsed_seconds() else "none"
+            )
         except SourceRefusedError as error:
             self._refusal = error.code
             return "refuses"
         except KingbusError:
             return "unknown"
 
-    def _after_timeout(self, *, has_silent_dump: bool) -> Answer:
+    def _classify_own_timeout(self, *, has_silent_dump: bool) -> Answer:
         # Rule out waiting semi-sync commits while the source is still being promoted, because it
         # accepts no writes before the promotion ends.
         promotion = self._receiver.records.choice(self.login.config).promotion
         spare = self._receiver.spare
-        has_failed = spare.were_ended or (self.is_spare_silent and not spare.can_be_blocked)
-        return after_timeout(
+        has_failed = spare.were_closed_by_source or (
+            self.is_spare_silent and not spare.can_be_blocked
+        )
+        return classify_login_timeout(
             self.progress,
-            may_wait=self.login.config.semi_sync and promotion.state != SWITCHED,
+            may_wait=self.login.config.semi_sync and promotion.state != PROMOTION_SWITCHED,
             has_failed_spare=has_failed or self._was_frozen,
             has_silent_dump=has_silent_dump,
         )
 
 
-def after_timeout(
+def classify_login_timeout(
     progress: LoginProgress, *, may_wait: bool, has_failed_spare: bool, has_silent_dump: bool
 ) -> Answer:
     """Classify a login that timed out. `may_wait` says that the source's commits may wait for the

@@ -12,27 +12,27 @@ from typing import Final
 
 from kingbus.admin.api import schema
 from kingbus.admin.failover.instance_watch import InstanceWatch
-from kingbus.admin.failover.reach import Reach
+from kingbus.admin.failover.reach import SourceReachability
 from kingbus.pb.command_pb2 import Promotion
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.choice.reasons import reasons_for
+from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.source.receiver import Receiver
-from kingbus.state.contents import copy_of
-from kingbus.state.instances import SOURCE
-from kingbus.state.promotion import BEGUN, CALLED_OFF, DONE
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.state.instances import ROLE_SOURCE
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE
 
-KEPT_MAX: Final = 8
+REMEMBERED_PROMOTIONS_MAX: Final = 8
 """How many promotions, guards' explanations and rewinds are remembered."""
-EXPLANATION_SECONDS: Final = 5.0
+GUARD_EXPLANATION_VALID_SECONDS: Final = 5.0
 """For how long a guard's (automatic failover process's) explanation of its candidate applies. The
 guard repeats it while it promotes, so an older one belongs to another attempt.
 """
-REWIND_SECONDS: Final = 600.0
-_UNREACHED: Final = "a majority of the members cannot reach it"
+REWIND_REPORT_KEEP_SECONDS: Final = 600.0
+_SOURCE_UNREACHABLE_TEXT: Final = "a majority of the members cannot reach it"
 
 
 @dataclass(slots=True, kw_only=True)
-class Evidence:
+class ObservedPromotion:
     """What this leader knows about one promotion. Times are Unix times, and 0 if unknown."""
 
     record: Promotion
@@ -61,11 +61,13 @@ class PromotionEvidence:
         self._relay = relay
         self._receiver = receiver
         self._watch = watch
-        self._promotions: deque[Evidence] = deque(maxlen=KEPT_MAX)
-        self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=KEPT_MAX)
+        self._promotions: deque[ObservedPromotion] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
+        self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(
+            maxlen=REMEMBERED_PROMOTIONS_MAX
+        )
         self._heard = "", 0.0
         """The source's address, and when the receiver is last known to have heard that source."""
-        self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=KEPT_MAX)
+        self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
 
     def note_rewind(self, report: schema.Rewound) -> None:
         """Keep the report that transactions were undone on a former source, until the cluster's
@@ -78,9 +80,11 @@ class PromotionEvidence:
         """The recent reports that transactions were undone on a server. Older reports are left out,
         because they would be recorded again once their entries have left the journal.
         """
-        return [report for at, report in self._rewinds if time.time() - at < REWIND_SECONDS]
+        return [
+            report for at, report in self._rewinds if time.time() - at < REWIND_REPORT_KEEP_SECONDS
+        ]
 
-    def latest(self) -> Sequence[Evidence]:
+    def latest(self) -> Sequence[ObservedPromotion]:
         """Return what the leader has observed of the latest promotions, oldest first. Call this
         every second, because it also notes that the source is alive.
         """
@@ -90,25 +94,29 @@ class PromotionEvidence:
             self._evidence_for(choice.promotion)
         return self._promotions
 
-    def note_begin(self, record: Promotion, reach: Reach | None, *, is_lost: bool) -> None:
+    def note_promotion_begun(
+        self, record: Promotion, reach: SourceReachability | None, *, is_lost: bool
+    ) -> None:
         """Note why a promotion has begun. `is_lost` means that the requester cannot reach the
         source.
         """
         self._note_sign_of_life()
         found = self._evidence_for(record)
-        if found.is_witnessed or record.state != BEGUN:
+        if found.is_witnessed or record.state != PROMOTION_BEGUN:
             return
         found.is_witnessed = True
         if reach is not None and reach.state == "lost":
-            found.loss = f"it {reach.lacks}" if reach.lacks else _UNREACHED
+            found.loss = f"it {reach.lacks}" if reach.lacks else _SOURCE_UNREACHABLE_TEXT
         elif is_lost and not found.loss:
             found.loss = "it does not answer the operator's command"
         if record.by_guard:
-            entries = [each for each in self._receiver.records.instances() if each.role != SOURCE]
+            entries = [
+                each for each in self._receiver.records.instances() if each.role != ROLE_SOURCE
+            ]
             judgements = map(self._watch.judged, entries)
-            found.leaders_reasons = reasons_for(record.candidate, judgements, {})
+            found.leaders_reasons = explain_candidate_choice(record.candidate, judgements, {})
 
-    def note_step(self, record: Promotion, request: schema.AdvancePromotion) -> None:
+    def record_progress(self, record: Promotion, request: schema.AdvancePromotion) -> None:
         """Note the time at which the old source was fenced, or at which the promotion ended.
 
         A fence is recorded just before the server is actually made read-only.
@@ -122,7 +130,7 @@ class PromotionEvidence:
             found.record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
                 found.fenced_at = found.fenced_at or time.time()
-            if request.state in {DONE, CALLED_OFF}:
+            if request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
                 found.ended_at = found.ended_at or time.time()
 
     def note_explanation(self, request: schema.ExplainChoice) -> None:
@@ -131,23 +139,25 @@ class PromotionEvidence:
         """
         self._explanations.append((time.time(), request))
 
-    def _evidence_for(self, record: Promotion) -> Evidence:
+    def _evidence_for(self, record: Promotion) -> ObservedPromotion:
         """Return the leader's observations of a promotion, creating them if necessary, and update
         them with the promotion's current record.
         """
         now = time.time()
         found = next((each for each in self._promotions if each.record.id == record.id), None)
         if found is None:
-            found = Evidence(record=record, noticed_at=now, loss=_recorded_loss(record))
+            found = ObservedPromotion(
+                record=record, noticed_at=now, loss=_loss_reason_from_record(record)
+            )
             # Note when the old source was last alive only at the start of the promotion, because
             # later the relay's last events already come from the new source.
-            if record.state == BEGUN:
-                found.alive_at = self._alive_at(record.replaces)
+            if record.state == PROMOTION_BEGUN:
+                found.alive_at = self._last_sign_of_life_time(record.replaces)
             self._promotions.append(found)
-        found.record = copy_of(record)
+        found.record = copy_protobuf_message(record)
         for at, sent in self._explanations:
             is_same = (sent.replaces, sent.candidate) == (record.replaces, record.candidate)
-            if is_same and at > found.noticed_at - EXPLANATION_SECONDS:
+            if is_same and at > found.noticed_at - GUARD_EXPLANATION_VALID_SECONDS:
                 found.guards_reasons = sent.reasons
         return found
 
@@ -156,7 +166,7 @@ class PromotionEvidence:
         if link.is_running and choice is not None:
             self._heard = choice.address, time.time() - link.silent_seconds
 
-    def _alive_at(self, address: str) -> float:
+    def _last_sign_of_life_time(self, address: str) -> float:
         if self._receiver.link().read_only:
             return 0.0  # A read-only source stopped accepting writes at some unknown earlier time.
         files = self._relay.state.files
@@ -164,7 +174,7 @@ class PromotionEvidence:
         return max(received_at, self._heard[1] if self._heard[0] == address else 0.0)
 
 
-def _recorded_loss(record: Promotion) -> str:
+def _loss_reason_from_record(record: Promotion) -> str:
     """Say why the old source was lost, as far as the record of the promotion shows."""
     if record.HasField("unfinished"):
         return "its own promotion could not be finished"

@@ -16,34 +16,37 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.source.choice.fitness import Flaw, recorded_obstacles
-from kingbus.source.monitor.safety import guard_obstacle
-from kingbus.state.contents import copy_of
+from kingbus.source.choice.fitness import Flaw, list_recorded_obstacles
+from kingbus.source.monitor.safety import explain_no_automatic_failover
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import Instance, in_maintenance, instances_of
 from kingbus.state.promotion import (
-    BEGUN,
-    CALLED_OFF,
-    CALLING_OFF,
-    DONE,
-    SWITCHED,
-    last_failover,
-    may_follow,
-    open_promotion,
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_DONE,
+    PROMOTION_SWITCHED,
+    get_last_failover_time,
+    get_unfinished_promotion,
+    is_transition_allowed,
 )
-from kingbus.state.suspects import record_of, suspicion_of
-from kingbus.texts import shell_word
+from kingbus.state.suspects import describe_data_loss_risk, find_server_record
+from kingbus.texts import quote_shell_word
 
-MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
-FENCED_MAX: Final = 8
+MAINTENANCE_ON_TEXT: Final = "maintenance is on (`kingbus source maintenance off`)"
+FENCED_SERVERS_MAX: Final = 8
 
 
 def open_promotion_error(record: Promotion) -> ConflictError:
     """Build the error for a request that conflicts with an unfinished promotion. The hint says how
     to finish it or call it off.
     """
-    finish = f"kingbus source failover --to {shell_word(record.candidate)} --promote USER"
+    finish = f"kingbus source failover --to {quote_shell_word(record.candidate)} --promote USER"
     call_off = "kingbus source call-off --as USER"
-    ways = {BEGUN: f"finish it: {finish}; or call it off: {call_off}", SWITCHED: finish}
+    ways = {
+        PROMOTION_BEGUN: f"finish it: {finish}; or call it off: {call_off}",
+        PROMOTION_SWITCHED: finish,
+    }
     return ConflictError(
         f"the promotion of {record.candidate} is under way",
         hint=f"if no command or guard is still working on it, {ways.get(record.state, call_off)}",
@@ -51,17 +54,17 @@ def open_promotion_error(record: Promotion) -> ConflictError:
     )
 
 
-def schedule_of(given: schema.Schedule) -> Schedule:
+def event_schedule_to_record(given: schema.Schedule) -> Schedule:
     events = [ScheduledEvent(database=each.database, name=each.name) for each in given.events]
     return Schedule(is_on=given.is_on, events=events)
 
 
-def needs_reach(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
+def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
     """Return whether the leader must first find out if the source is unreachable, before it may
     begin this promotion.
     """
-    present = open_promotion(choice)
-    if present is not None and present.state == SWITCHED:
+    present = get_unfinished_promotion(choice)
+    if present is not None and present.state == PROMOTION_SWITCHED:
         # Check the source if another candidate is requested, because a candidate that died after
         # the relay switched to it must not block the next promotion forever.
         return present.candidate != request.candidate
@@ -82,13 +85,17 @@ def begin(
     an earlier promotion and nobody has managed to make it writable.
     """
     if request.by_guard and in_maintenance(choice, now):
-        raise ConflictError(MAINTENANCE)
-    present = open_promotion(choice)
+        raise ConflictError(MAINTENANCE_ON_TEXT)
+    present = get_unfinished_promotion(choice)
     is_own = present is not None and present.candidate == request.candidate
     if present is not None:
-        if present.state == SWITCHED and is_own:
+        if present.state == PROMOTION_SWITCHED and is_own:
             return
-        is_free = is_own if present.state == BEGUN else present.state == SWITCHED and is_lost
+        is_free = (
+            is_own
+            if present.state == PROMOTION_BEGUN
+            else present.state == PROMOTION_SWITCHED and is_lost
+        )
         if not is_free:
             raise open_promotion_error(present)
     if choice.address != request.replaces:
@@ -99,21 +106,21 @@ def begin(
         )
     if request.by_guard and not is_lost:
         raise ConflictError("the members reach the source, so a guard may not replace it")
-    if request.by_guard and (obstacle := guard_obstacle(choice, config)):
+    if request.by_guard and (obstacle := explain_no_automatic_failover(choice, config)):
         raise ConflictError(obstacle)
-    _check_entry(choice, request)
+    _check_candidate_data_complete(choice, request)
     if not is_own:
         choice.promotion.ClearField("unfinished")
         choice.promotion.CopyFrom(
             Promotion(
                 id=choice.number + 1,
-                state=BEGUN,
+                state=PROMOTION_BEGUN,
                 replaces=choice.address,
                 candidate=request.candidate,
                 time=int(now),
                 had_semi_sync=request.had_semi_sync,
-                schedule=_last_schedule(choice),
-                failed_over_at=last_failover(choice),
+                schedule=_last_known_event_schedule(choice),
+                failed_over_at=get_last_failover_time(choice),
                 unfinished=present,
             )
         )
@@ -126,8 +133,10 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
     Raises ConflictError if that state cannot follow.
     """
     record = choice.promotion
-    is_possible = request.state != SWITCHED or choice.address == record.candidate
-    if record.id != request.id or not (is_possible and may_follow(record.state, request.state)):
+    is_possible = request.state != PROMOTION_SWITCHED or choice.address == record.candidate
+    if record.id != request.id or not (
+        is_possible and is_transition_allowed(record.state, request.state)
+    ):
         raise ConflictError(
             f"the promotion of {record.candidate} is {record.state}"
             if record.id
@@ -135,48 +144,48 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
             hint="kingbus source status",
             code=OTHER_PROMOTION,
         )
-    if request.state != record.state and request.state in {DONE, CALLED_OFF}:
+    if request.state != record.state and request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
         record.time = int(now)
     record.state = request.state
-    if request.state == DONE:
+    if request.state == PROMOTION_DONE:
         # Record that the candidate is no longer a replica, because it has been made writable, even
         # if it dies immediately afterwards.
         choice.is_replica = False
-    if request.state == CALLED_OFF and record.HasField("unfinished"):
+    if request.state == PROMOTION_CALLED_OFF and record.HasField("unfinished"):
         # Restore the earlier, unfinished promotion, because its candidate still has to be made
         # writable.
-        record.CopyFrom(copy_of(record.unfinished))
-    if request.state in {CALLING_OFF, CALLED_OFF}:
+        record.CopyFrom(copy_protobuf_message(record.unfinished))
+    if request.state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}:
         return
     fenced = request.fenced
     # Keep the first record of each server, because a repeated command finds the server already
     # read-only.
     if fenced is not None and all(each.address != fenced.address for each in record.fenced):
-        if len(record.fenced) >= FENCED_MAX:
-            raise ConflictError(f"a promotion makes at most {FENCED_MAX} servers read-only")
+        if len(record.fenced) >= FENCED_SERVERS_MAX:
+            raise ConflictError(f"a promotion makes at most {FENCED_SERVERS_MAX} servers read-only")
         record.fenced.append(FencedServer(**fenced.model_dump()))
         # Scheduled events never ran on a candidate that was not made writable, so its schedule is
         # ignored.
         if request.schedule is not None and not record.HasField("unfinished"):
-            record.schedule.CopyFrom(schedule_of(request.schedule))
+            record.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
 
-def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
+def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPromotion) -> None:
     """Raise ConflictError for a candidate whose rows may be incomplete, whatever its GTIDs say."""
     address = request.candidate
-    identity = record_of(choice, "", address).identity
+    identity = find_server_record(choice, "", address).identity
     entries = [each for each in instances_of(choice, None) if each.address == address]
     unrecorded = Instance(
-        address=address, identity=identity, suspect=suspicion_of(choice, identity)
+        address=address, identity=identity, suspect=describe_data_loss_risk(choice, identity)
     )
     refused = {Flaw.INCOMPLETE, Flaw.SUSPECT} | ({Flaw.RESTORED} if request.by_guard else set())
     for entry in (*entries, unrecorded):
-        for flaw, reason, hint in recorded_obstacles(entry):
+        for flaw, reason, hint in list_recorded_obstacles(entry):
             if flaw in refused:
                 raise ConflictError(reason, hint=hint)
 
 
-def _last_schedule(choice: SourceChoice) -> Schedule | None:
+def _last_known_event_schedule(choice: SourceChoice) -> Schedule | None:
     """Return the source's last known scheduled events, or None.
 
     If the source died before a guard queried it, use the events that its own promotion enabled.
@@ -184,6 +193,8 @@ def _last_schedule(choice: SourceChoice) -> Schedule | None:
     if choice.HasField("schedule"):
         return choice.schedule
     last = choice.promotion
-    is_recent = last.state == SWITCHED or (last.state == DONE and choice.is_guarded)
+    is_recent = last.state == PROMOTION_SWITCHED or (
+        last.state == PROMOTION_DONE and choice.is_guarded
+    )
     is_known = is_recent and last.candidate == choice.address and last.HasField("schedule")
     return last.schedule if is_known else None

@@ -14,7 +14,7 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute
 from kingbus.admin.failover import promotion_record
 from kingbus.admin.failover.promotion_evidence import PromotionEvidence
-from kingbus.admin.failover.reach import Reach, SourceReach
+from kingbus.admin.failover.reach import SourceReach, SourceReachability
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
@@ -22,19 +22,19 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.receiver import Receiver
 from kingbus.state.promotion import (
-    DONE,
-    SWITCHED,
+    PROMOTION_DONE,
+    PROMOTION_SWITCHED,
 )
 
-PROMOTION: Final = "/binlog/syncer/promotion"
-PRIMARY: Final = "/internal/source/primary"
-REACH_SECONDS: Final = 4.0
+PROMOTION_PATH: Final = "/binlog/syncer/promotion"
+PRIMARY_CHECK_PATH: Final = "/internal/source/primary"
+SOURCE_PROBE_WAIT_SECONDS: Final = 4.0
 """How long the start of a promotion waits for the nodes to check the source. This is enough for one
 round of checks of a frozen source.
 """
-OPEN_SECONDS: Final = 10
-PRIMARY_SECONDS: Final = 1.0
-UNCERTAIN: Final = "may or may not take writes"
+ABANDON_PROMOTION_DELAY_SECONDS: Final = 10
+PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
+WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
 """The reason that nodes exchange when it is unknown whether the source accepts writes. It is not
 empty, so that nodes of kingbus 0.3.0 still answer 503.
 """
@@ -77,7 +77,7 @@ class Promotions:
 
     @LeaderRoute(
         "POST",
-        PROMOTION,
+        PROMOTION_PATH,
         name="begin_promotion",
         role=Role.OPERATE,
         summary="Begin a promotion",
@@ -88,35 +88,38 @@ class Promotions:
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
         check_promotions_supported(self._receiver.records)
         reach = None
-        if promotion_record.needs_reach(self._relay.state.choice, request):
-            reach = await self._reach.now(seconds=REACH_SECONDS)
+        if promotion_record.needs_source_probe(self._relay.state.choice, request):
+            reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
         is_lost = reach is not None and reach.state == "lost"
 
         def change(choice: SourceChoice) -> None:
-            is_gone = is_lost or self._is_abandoned(choice.promotion, request)
+            is_gone = is_lost or self._may_abandon_promotion(choice.promotion, request)
             config = self._relay.state.source_config
             promotion_record.begin(choice, config, request, is_lost=is_gone, now=time.time())
 
         stored = await self._receiver.records.amend(change)
-        self.evidence.note_begin(stored.promotion, reach, is_lost=request.is_lost)
+        self.evidence.note_promotion_begun(stored.promotion, reach, is_lost=request.is_lost)
         return views.promotion(stored.promotion).model_dump()
 
-    def _is_abandoned(self, present: Promotion, request: schema.BeginPromotion) -> bool:
+    def _may_abandon_promotion(self, present: Promotion, request: schema.BeginPromotion) -> bool:
         """Return whether the request may replace a promotion that switched the source but did not
         finish.
 
         A sender that cannot reach the candidate must first give others time to make the candidate
         writable.
         """
-        if present.state != SWITCHED or request.abandons != present.id:
+        if present.state != PROMOTION_SWITCHED or request.abandons != present.id:
             return False
         if self._doubted[0] != present.id:
             self._doubted = present.id, time.monotonic()
-        return not request.is_lost or time.monotonic() - self._doubted[1] >= OPEN_SECONDS
+        return (
+            not request.is_lost
+            or time.monotonic() - self._doubted[1] >= ABANDON_PROMOTION_DELAY_SECONDS
+        )
 
     @LeaderRoute(
         "PUT",
-        PROMOTION,
+        PROMOTION_PATH,
         name="advance_promotion",
         role=Role.OPERATE,
         summary="Record a step of a promotion",
@@ -128,9 +131,9 @@ class Promotions:
         stored = await self._receiver.records.amend(
             lambda choice: promotion_record.advance(choice, request, now=time.time())
         )
-        if request.state == DONE:
-            self._receiver.note_made_writable(stored.address)
-        self.evidence.note_step(stored.promotion, request)
+        if request.state == PROMOTION_DONE:
+            self._receiver.record_database_damage(stored.address)
+        self.evidence.record_progress(stored.promotion, request)
         return views.promotion(stored.promotion).model_dump()
 
     @LeaderRoute(
@@ -185,7 +188,7 @@ class Promotions:
             return ""
         return self._receiver.records.choice(config).address
 
-    @LeaderCall("GET", PRIMARY)
+    @LeaderCall("GET", PRIMARY_CHECK_PATH)
     async def primary(self) -> dict[str, str]:
         """Return the source's address and, if it accepts no writes, the reason. A majority confirms
         the reply.
@@ -194,7 +197,7 @@ class Promotions:
         if config is None or not config.addresses:
             return {"address": "", "closed": "no source is stored"}
         asked = self._receiver.records.choice(config).address
-        reach = await self._reach.now(seconds=PRIMARY_SECONDS)
+        reach = await self._reach.now(seconds=PRIMARY_PROBE_WAIT_SECONDS)
         await self._node.wait_applied(await self._node.read_index())
         choice = self._receiver.records.choice(self._relay.state.source_config or config)
         closed = (
@@ -203,9 +206,9 @@ class Promotions:
         return {"address": choice.address, "closed": closed}
 
 
-def _why_not_writable(choice: SourceChoice, reach: Reach) -> str:
+def _why_not_writable(choice: SourceChoice, reach: SourceReachability) -> str:
     record = choice.promotion
-    if record.state == SWITCHED:
+    if record.state == PROMOTION_SWITCHED:
         return "is still being promoted"
     if reach.state == "lost":
         return reach.lacks or "does not answer"
@@ -213,7 +216,7 @@ def _why_not_writable(choice: SourceChoice, reach: Reach) -> str:
         return "is not verified since its restart"
     if reach.is_read_only:
         return "is read-only"
-    is_promoted = record.state == DONE and record.candidate == choice.address
+    is_promoted = record.state == PROMOTION_DONE and record.candidate == choice.address
     if choice.is_replica and not is_promoted:
         return "is a replica"
-    return UNCERTAIN if reach.state == "unknown" or reach.is_unidentified else ""
+    return WRITABILITY_UNKNOWN_TEXT if reach.state == "unknown" or reach.is_unidentified else ""

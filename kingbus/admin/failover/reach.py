@@ -13,7 +13,7 @@ from typing import Final, Literal, cast, get_args
 
 import trio
 
-from kingbus.admin.failover.probe import LOGIN_SECONDS, Answer, Probe
+from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS, Answer, Probe
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import Access
@@ -26,28 +26,28 @@ from kingbus.source.receiver import Receiver
 from kingbus.state.instances import stays_closed
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "reach"
-SILENT_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+PROBE_RPC_METHOD: Final = "reach"
+SOURCE_SILENCE_SECONDS_MAX: Final = 1.5 * HEARTBEAT_SECONDS
 LEADER_CHECK_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
 """After the source has been silent for this long, the leader checks whether another member has a
 better connection to the source.
 """
-START_SECONDS: Final = 0.2
+DUMP_START_SECONDS_MAX: Final = 0.2
 """With semi-sync, if the binlog dump from the source takes this long to begin, the leader checks
 whether another node has a better connection to the source.
 """
-CALL_SECONDS: Final = 0.5
+PROBE_ROUND_TRIP_SECONDS: Final = 0.5
 """The time that is added to the timeout when another node checks the source, to allow for the round
 trip between the two nodes.
 """
-FRESH_SECONDS: Final = 2.0
+PROBE_RESULT_VALID_SECONDS: Final = 2.0
 """How long the result of checking the source stays valid, in addition to the time that the next
 round of checks may take.
 """
-PAUSE_SECONDS: Final = 0.3
+PROBE_ROUND_PAUSE_SECONDS: Final = 0.3
 REFUSED_PAUSE_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
-_REPEAT_SECONDS: Final[Mapping[Answer | None, float]] = {
+_PROBE_PAUSE_SECONDS_BY_RESULT: Final[Mapping[Answer | None, float]] = {
     "refuses": REFUSED_PAUSE_SECONDS,
     "busy": 10.0,
     "silent": 10.0,
@@ -58,19 +58,24 @@ _REPEAT_SECONDS: Final[Mapping[Answer | None, float]] = {
 The pauses are long because each login that hangs uses up one of the source's connections.
 """
 
-LOST_COMMITS: Final = "does not have all transactions that the relay has received"
-SUSPECT: Final = "has restarted read-only, and is suspect"
-_LOGGED_IN: Final = frozenset({"writable", "read-only"})
+LOST_COMMITS_REASON: Final = "does not have all transactions that the relay has received"
+SUSPECT_SOURCE_REASON: Final = "has restarted read-only, and is suspect"
+_LOGGED_IN_PROBE_RESULTS: Final = frozenset({"writable", "read-only"})
 _LOSS_REASONS: Final[Mapping[Answer, str]] = {
-    "lacking": LOST_COMMITS,
+    "lacking": LOST_COMMITS_REASON,
     "unfit-stranger": "does not answer: another server is at its address",
     "locked-out": "does not accept the relay's login since its restart",
 }
-_GONE: Final = frozenset({"none", "frozen", *_LOSS_REASONS})
-_UNVERIFIED: Final = frozenset(get_args(UnverifiedReason))
-_REFUSALS: Final = frozenset({"refuses", "locked-out"})
-_ALIVE: Final = _LOGGED_IN | {"busy", "refuses", "restarted", "stranger"}
-_FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
+_SOURCE_LOST_PROBE_RESULTS: Final = frozenset({"none", "frozen", *_LOSS_REASONS})
+_UNVERIFIED_PROBE_RESULTS: Final = frozenset(get_args(UnverifiedReason))
+_REFUSED_PROBE_RESULTS: Final = frozenset({"refuses", "locked-out"})
+_SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {
+    "busy",
+    "refuses",
+    "restarted",
+    "stranger",
+}
+_PROBE_RESULTS_FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
     "frozen": "none",
     "lacking": "none",
     "unfit-stranger": "none",
@@ -82,7 +87,7 @@ _FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reach:
+class SourceReachability:
     """Whether the cluster can reach the source.
 
     `heard` means that the receiver gets the source's events. `lost` means that neither the leader
@@ -107,36 +112,41 @@ class Reach:
     """
 
 
-UNKNOWN: Final = Reach(state="unknown")
+UNKNOWN_REACHABILITY: Final = SourceReachability(state="unknown")
 
 
-def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reach:
+def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> SourceReachability:
     """Decide whether the source is reachable or lost, from the results of the nodes' test logins so
     far, keyed by node name. Nodes without a result are not counted.
     """
-    alive = tuple(sorted(name for name, answer in answers.items() if answer in _ALIVE))
+    alive = tuple(
+        sorted(name for name, answer in answers.items() if answer in _SOURCE_ALIVE_PROBE_RESULTS)
+    )
     is_read_only = "read-only" in answers.values()
-    gone = [name for name, answer in answers.items() if answer in _GONE]
+    gone = [name for name, answer in answers.items() if answer in _SOURCE_LOST_PROBE_RESULTS]
     silent = [name for name, answer in answers.items() if answer == "silent"]
     # Trust the leader's own result about a restarted source first, because a lagging node may not
     # know yet that the restart has been verified.
     is_unverified = answers.get(leader) in {"restarted", "stranger", "lacking"} or (
-        "writable" not in answers.values() and not _UNVERIFIED.isdisjoint(answers.values())
+        "writable" not in answers.values()
+        and not _UNVERIFIED_PROBE_RESULTS.isdisjoint(answers.values())
     )
-    reached = Reach(state="reached", is_read_only=is_read_only, is_unverified=is_unverified)
+    reached = SourceReachability(
+        state="reached", is_read_only=is_read_only, is_unverified=is_unverified
+    )
     if leader not in gone + silent:
         is_reached = leader in alive or 2 * len(alive) > voters
-        return reached if is_reached else UNKNOWN
+        return reached if is_reached else UNKNOWN_REACHABILITY
     is_complete = len(answers) >= voters
     if is_complete and not alive and "frozen" in answers.values():
         # Count a source that sends no greeting as gone for all nodes, if one node has seen its open
         # connection to the source freeze.
         gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
-        return Reach(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
+        return SourceReachability(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
     if 2 * len(alive) > voters or (is_complete and (alive or silent)):
         return replace(reached, reached_by=alive)
-    return UNKNOWN
+    return UNKNOWN_REACHABILITY
 
 
 class SourceReach:
@@ -163,7 +173,7 @@ class SourceReach:
         self._ask_member = ask_member
         self._wanted = trio.Event()
         self._found = Broadcast()
-        self._last: tuple[str, float, Reach] | None = None
+        self._last: tuple[str, float, SourceReachability] | None = None
         """The cached answer to whether the source is reachable: the source's address, the time at
         which the answer expires, and the answer.
         """
@@ -174,26 +184,26 @@ class SourceReach:
         that term.
         """
 
-    async def now(self, *, seconds: float) -> Reach:
+    async def now(self, *, seconds: float) -> SourceReachability:
         """Return whether the source is reachable. If that is unknown, wait up to `seconds` for
         probes.
         """
         with trio.move_on_after(seconds):
-            while (found := self._cached_reach()) is None:
+            while (found := self._cached_reachability()) is None:
                 self._wanted.set()
                 await self._found.wait()
             return found
-        return UNKNOWN
+        return UNKNOWN_REACHABILITY
 
-    def is_heard(self) -> bool:
+    def is_source_sending(self) -> bool:
         """Return whether the receiver has recently received events or heartbeats from the
         source.
         """
         link = self._receiver.link()
-        return link.is_running and link.silent_seconds < SILENT_SECONDS
+        return link.is_running and link.silent_seconds < SOURCE_SILENCE_SECONDS_MAX
 
     @property
-    def is_pulled(self) -> bool:
+    def is_replication_enabled(self) -> bool:
         """Whether replication from the source is started, and this node has the cluster key that
         decrypts the source's password.
         """
@@ -216,7 +226,7 @@ class SourceReach:
             # No member would replicate from a source that has lost commits, and an election would
             # delay the failover.
             return False
-        is_late = self.has_semi_sync and now > self._without_dump[1] + START_SECONDS
+        is_late = self.has_semi_sync and now > self._without_dump[1] + DUMP_START_SECONDS_MAX
         return bool(term) and (
             is_late or link.unanswered > 0 or link.silent_seconds >= LEADER_CHECK_SECONDS
         )
@@ -225,7 +235,7 @@ class SourceReach:
         """Measure how far this member gets with the source within `seconds`: greeting, login or
         session.
         """
-        if self._has_dump():
+        if self._has_live_binlog_dump():
             return Access.SESSION
         if self._receiver.link().is_refused:
             return Access.GREETING
@@ -235,15 +245,19 @@ class SourceReach:
             return Access.NONE
         with trio.move_on_after(seconds):
             await probe.ended.wait()
-        if probe.has_session or self._has_dump():
+        if probe.has_session or self._has_live_binlog_dump():
             return Access.SESSION
         link, leads = self._receiver.link(), self._node.leadership.is_ready
-        is_greeted = probe.answer in _ALIVE if probe.answer else probe.progress.is_greeted
+        is_greeted = (
+            probe.answer in _SOURCE_ALIVE_PROBE_RESULTS
+            if probe.answer
+            else probe.progress.is_greeted
+        )
         # Do not count the leader's login if its spare connection to the source has stopped
         # answering, for example because a firewall has dropped the connection's state.
         if leads and probe.is_spare_silent:
             return Access.GREETING if is_greeted else Access.NONE
-        if probe.answer in _LOGGED_IN:
+        if probe.answer in _LOGGED_IN_PROBE_RESULTS:
             return Access.LOGIN
         if leads and not link.failures and probe.progress.is_connected and probe.answer != "none":
             # The leader needs no new login if it has used its spare connection for a dump. That
@@ -254,46 +268,52 @@ class SourceReach:
                 return Access.LOGIN
         return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
 
-    async def access_of(self, member_id: int, seconds: float) -> Access:
+    async def measure_old_member_access(self, member_id: int, seconds: float) -> Access:
         """Measure whether another node, which runs an earlier kingbus version, can log in to the
         source.
         """
-        if self._probe is not None and self._probe.answer == "refuses" and not self._has_dump():
+        if (
+            self._probe is not None
+            and self._probe.answer == "refuses"
+            and not self._has_live_binlog_dump()
+        ):
             # Do not ask the other node after a refused login, because that node would try the
             # refused login again every time.
             return Access.NONE
-        answer = await self._ask_member(member_id, self._address(), seconds)
-        return Access.LOGIN if answer in _LOGGED_IN else Access.NONE
+        answer = await self._ask_member(member_id, self._source_address(), seconds)
+        return Access.LOGIN if answer in _LOGGED_IN_PROBE_RESULTS else Access.NONE
 
-    def _has_dump(self) -> bool:
+    def _has_live_binlog_dump(self) -> bool:
         link = self._receiver.link()
         return link.is_running and link.silent_seconds < LEADER_CHECK_SECONDS
 
     def _has_lost_commits(self) -> bool:
         choice = self._relay.state.choice
-        return choice is not None and self._restarts.has_lost(choice.server_uuid)
+        return choice is not None and self._restarts.has_lost_transactions(choice.server_uuid)
 
-    def _cached_reach(self) -> Reach | None:
-        if self.is_heard():
+    def _cached_reachability(self) -> SourceReachability | None:
+        if self.is_source_sending():
             self._last, is_read_only = None, self._receiver.link().read_only
             if is_read_only and stays_closed(self._relay.state.choice):
-                return Reach(state="lost", is_read_only=True, lacks=SUSPECT)
-            return Reach(state="heard", is_read_only=is_read_only)
+                return SourceReachability(
+                    state="lost", is_read_only=True, lacks=SUSPECT_SOURCE_REASON
+                )
+            return SourceReachability(state="heard", is_read_only=is_read_only)
         if self.has_semi_sync and self._has_lost_commits():
-            return Reach(state="lost", lacks=_LOSS_REASONS["lacking"])
+            return SourceReachability(state="lost", lacks=_LOSS_REASONS["lacking"])
         if self._last is None:
             return None
         address, until, found = self._last
         self._wanted.set()
-        return found if address == self._address() and trio.current_time() < until else None
+        return found if address == self._source_address() and trio.current_time() < until else None
 
-    def _address(self) -> str:
+    def _source_address(self) -> str:
         config = self._relay.state.source_config
         return "" if config is None else self._receiver.records.choice(config).address
 
-    def _seconds(self) -> float:
+    def _probe_timeout_seconds(self) -> float:
         config = self._relay.state.source_config
-        return max(LOGIN_SECONDS, 0 if config is None else config.connect_timeout)
+        return max(PROBE_LOGIN_TIMEOUT_SECONDS, 0 if config is None else config.connect_timeout)
 
     async def run(self) -> None:
         """Have all voting nodes try to reach the source whenever a caller needs to know whether it
@@ -309,23 +329,28 @@ class SourceReach:
     async def _run_rounds(self) -> None:
         while True:
             await self._wanted.wait()
-            address = self._address()
-            found, pause = await self._round(address)
-            until = trio.current_time() + pause + self._seconds() + FRESH_SECONDS
+            address = self._source_address()
+            found, pause = await self._probe_from_all_voters(address)
+            until = (
+                trio.current_time()
+                + pause
+                + self._probe_timeout_seconds()
+                + PROBE_RESULT_VALID_SECONDS
+            )
             self._last, self._wanted = (address, until, found), trio.Event()
             self._found.notify()
             with trio.move_on_after(pause):
-                while self._last and address == self._address():  # noqa: ASYNC110 - no event
-                    await trio.sleep(PAUSE_SECONDS / 6)
+                while self._last and address == self._source_address():  # noqa: ASYNC110 - no event
+                    await trio.sleep(PROBE_ROUND_PAUSE_SECONDS / 6)
 
-    async def _round(self, address: str) -> tuple[Reach, float]:
+    async def _probe_from_all_voters(self, address: str) -> tuple[SourceReachability, float]:
         """Have all voting nodes try to log in to the source.
 
         Returns the combined result as soon as it is certain, together with the pause before the
         next round.
         """
         voters = [member for member in self._node.cluster if not member.learner]
-        own_id, seconds = self._node.status().member_id, self._seconds()
+        own_id, seconds = self._node.status().member_id, self._probe_timeout_seconds()
         leader = next((member.name for member in voters if member.id == own_id), "")
         answers: dict[str, Answer] = {}
 
@@ -333,10 +358,12 @@ class SourceReach:
             if member_id == own_id:
                 answers[name] = await self.probe(address)
             else:
-                answers[name] = await self._ask_member(member_id, address, seconds + CALL_SECONDS)
+                answers[name] = await self._ask_member(
+                    member_id, address, seconds + PROBE_ROUND_TRIP_SECONDS
+                )
             if answers[name] == "stranger" and self._receiver.link().is_rejecting:
                 answers[name] = "unfit-stranger"
-            if reach_of(answers, leader=leader, voters=len(voters)) is not UNKNOWN:
+            if reach_of(answers, leader=leader, voters=len(voters)) is not UNKNOWN_REACHABILITY:
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
@@ -348,28 +375,32 @@ class SourceReach:
             # known value.
             was_read_only = self._receiver.link().read_only
             found = replace(found, is_read_only=found.is_read_only or was_read_only)
-        doubts = _UNVERIFIED.intersection(answers.values())
-        is_idle = not self.is_pulled or self._receiver.link().has_error
+        doubts = _UNVERIFIED_PROBE_RESULTS.intersection(answers.values())
+        is_idle = not self.is_replication_enabled or self._receiver.link().has_error
         if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
             # Treat the restarted source as verified after the check of its GTIDs, because no
             # receiver will compare the histories, and without semi-sync applications do not depend
             # on the relay.
             found = replace(found, is_unverified=False)
-        if answers.get(leader) in _REFUSALS or _REFUSALS.issuperset(answers.values()):
+        if answers.get(leader) in _REFUSED_PROBE_RESULTS or _REFUSED_PROBE_RESULTS.issuperset(
+            answers.values()
+        ):
             is_unidentified = self.has_semi_sync and "writable" not in answers.values()
             return replace(found, is_unidentified=is_unidentified), REFUSED_PAUSE_SECONDS
-        return found, PAUSE_SECONDS if answers.get(leader) in _GONE else 1.0
+        return found, PROBE_ROUND_PAUSE_SECONDS if answers.get(
+            leader
+        ) in _SOURCE_LOST_PROBE_RESULTS else 1.0
 
     async def probe(self, address: str) -> Answer:
         """Probe the source from this member. Answer `unknown` if this member knows another source
         address.
         """
-        probe = self._begin_probe() if address == self._address() else None
+        probe = self._begin_probe() if address == self._source_address() else None
         if probe is None:
             return "unknown"
         await probe.ended.wait()
-        if probe.answer in _LOGGED_IN:
-            self._receiver.note_return()
+        if probe.answer in _LOGGED_IN_PROBE_RESULTS:
+            self._receiver.reconnect_if_source_was_down()
         return probe.finding()
 
     def _last_probe(self) -> Probe | None:
@@ -377,7 +408,10 @@ class SourceReach:
         has changed since.
         """
         probe, config = self._probe, self._relay.state.source_config
-        if probe is None or (probe.login.address, probe.login.config) != (self._address(), config):
+        if probe is None or (probe.login.address, probe.login.config) != (
+            self._source_address(),
+            config,
+        ):
             return None
         return probe
 
@@ -388,15 +422,25 @@ class SourceReach:
         probe = self._last_probe()
         if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
             return None
-        is_far = probe.answer in _LOGGED_IN and probe.ended_at > probe.began_at + seconds
-        lasts = FRESH_SECONDS if is_far else _REPEAT_SECONDS.get(probe.answer, 0.0)
+        is_far = (
+            probe.answer in _LOGGED_IN_PROBE_RESULTS and probe.ended_at > probe.began_at + seconds
+        )
+        lasts = (
+            PROBE_RESULT_VALID_SECONDS
+            if is_far
+            else _PROBE_PAUSE_SECONDS_BY_RESULT.get(probe.answer, 0.0)
+        )
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
     def _begin_probe(self) -> Probe | None:
         """Return this node's running check of the source, or start one. Return None if this node
         cannot try to log in.
         """
-        config, address, last = self._relay.state.source_config, self._address(), self._last_probe()
+        config, address, last = (
+            self._relay.state.source_config,
+            self._source_address(),
+            self._last_probe(),
+        )
         if config is None or self._nursery is None:
             return None
         if not (address and self._receiver.inquiry.has_key):
@@ -409,7 +453,7 @@ class SourceReach:
         return self._probe
 
 
-class ReachCalls:
+class SourceProbeRpc:
     """Both sides of the call in which the leader has another member probe the source.
 
     `of` returns the `SourceReach` for a channel's name.
@@ -423,7 +467,7 @@ class ReachCalls:
         body = json.dumps({"channel": channel, "address": address, "knows_frozen": True}).encode()
         try:
             reply = await self._transport.call(
-                member_id, CALL_METHOD, body, timeout=seconds, repeatable=True
+                member_id, PROBE_RPC_METHOD, body, timeout=seconds, repeatable=True
             )
         except KingbusError:
             return "unknown"
@@ -435,5 +479,5 @@ class ReachCalls:
         answer = await self._of(question["channel"]).probe(question["address"])
         # Translate the result for a leader that runs kingbus 0.3.0, which knows fewer results.
         if not question.get("knows_frozen"):
-            return _FOR_OLD_LEADERS.get(answer, answer).encode()
+            return _PROBE_RESULTS_FOR_OLD_LEADERS.get(answer, answer).encode()
         return answer.encode()

@@ -33,52 +33,57 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import HEARTBEAT_SECONDS
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
-from kingbus.servers.group import OUTSIDE, candidates_of
-from kingbus.servers.server_info import POSITION, SourceInfo
-from kingbus.source.choice.candidates import seconds_to_wait
+from kingbus.servers.group import OUTSIDE_GROUP_REASON, candidate_source_addresses
+from kingbus.servers.server_info import POSITION_MODE, SourceInfo
+from kingbus.source.choice.candidates import login_timeout_seconds
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, Decision, OldSourceReport, possibly_errant
+from kingbus.source.choice.decision import (
+    Context,
+    Decision,
+    OldSourceReport,
+    find_possibly_errant_gtids,
+)
 from kingbus.source.choice.fitness import Judgement
-from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.inquiry import ExaminationResult, Login
-from kingbus.source.choice.records import ChoiceChangedError, choice_after
-from kingbus.source.monitor.group_role import better_members, fixed_role
+from kingbus.source.choice.records import ChoiceChangedError, derive_source_choice
+from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
 from kingbus.source.receiver import Receiver
-from kingbus.state.choice import decoded, encoded
-from kingbus.state.contents import copy_of
-from kingbus.state.promotion import BEGUN, CALLING_OFF, SWITCHED
-from kingbus.texts import plain, seed_command, shell_word
+from kingbus.state.choice import decode_optional_gtid_set, encoded
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SWITCHED
+from kingbus.texts import escape_and_truncate, instance_seed_command, quote_shell_word
 
 _log = get_logger("admin")
 
-CHECK_SECONDS_MAX: Final = 5.0
-DRAIN_SECONDS_MAX: Final = 3.0
-WAIT_SECONDS_MAX: Final = 5.0
+CANDIDATE_CHECK_SECONDS_MAX: Final = 5.0
+OLD_SOURCE_DRAIN_SECONDS_MAX: Final = 3.0
+NEW_SOURCE_CATCH_UP_SECONDS_MAX: Final = 5.0
 """How long the receiver stays paused while the new source catches up with the relay.
 
 The timeouts of all steps together must be shorter than the time for which another member waits for
 the leader's reply.
 """
-HALT_SECONDS_MAX: Final = 2.0
+RECEIVER_STOP_SECONDS_MAX: Final = 2.0
 """How long to wait for the receiver to close its connection to the old source."""
 FIRST_EVENT_SECONDS_MAX: Final = 5.0
 """How long the reply to a failover waits for the first events from the new source."""
-ANSWER_SECONDS_MAX: Final = 18.0
+FAILOVER_REPLY_SECONDS_MAX: Final = 18.0
 """The deadline for the reply to a failover request, counted from its start. After that time the
 node that forwarded the request gives up.
 """
-ALIVE_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+SOURCE_LOST_AFTER_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
 """A source counts as lost if it sends no heartbeat for this long and accepts no login."""
-GONE_SECONDS: Final = 0.5
+SILENT_SOURCE_LOGIN_SECONDS: Final = 0.5
 """The timeout for a login to the old source during a failover, once that source has already stopped
 sending heartbeats.
 """
-QUIET_SECONDS: Final = 1.0
+OLD_SOURCE_IDLE_SECONDS: Final = 1.0
 """A failover requires that an old source which is still writable has committed nothing for this
 long.
 """
 _POLL_SECONDS: Final = 0.05
-_ACTIVE_PROMOTION_STATES: Final = frozenset({BEGUN, SWITCHED})
+_ACTIVE_PROMOTION_STATES: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED})
 _TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
 
 
@@ -103,8 +108,8 @@ class SourceFailover:
         self, stored: SourceConfig, password: str, request: schema.CompareCandidates
     ) -> list[Judgement]:
         """Predict the outcome of a failover to each stored candidate, or only to `request.to`."""
-        context = _context(request)
-        addresses = candidates_of(stored, self._relay.state.source)
+        context = _build_failover_context(request)
+        addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
             _login(stored, password, each, request, is_trusted=request.send_password)
             for each in ([request.to] if request.to else addresses)
@@ -124,50 +129,52 @@ class SourceFailover:
         changes and SourceRefusedError says why. `loss` says why the relay may lack commits of the
         old source.
         """
-        if stored.mode == POSITION:
+        if stored.mode == POSITION_MODE:
             raise ConflictError(
                 "without GTIDs it is unknown where to continue at another server",
                 hint="start again with an empty relay",
             )
-        answer_at = trio.current_time() + ANSWER_SECONDS_MAX
+        answer_at = trio.current_time() + FAILOVER_REPLY_SECONDS_MAX
         before = self._receiver.records.choice(stored)
         address = request.to or next_candidate(
-            candidates_of(stored, self._relay.state.source), before.address
+            candidate_source_addresses(stored, self._relay.state.source), before.address
         )
         if not address:
             raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
         # Allow sending the source's password to this server, because an operator who names a server
         # as the source trusts it.
         login = _login(stored, password, address, request, is_trusted=True)
-        context = _context(request)
-        examined = await self._examine(login, context)
-        if self._is_done(stored, examined):
+        context = _build_failover_context(request)
+        examined = await self._examine_candidate(login, context)
+        if self._already_replicates_from(stored, examined):
             raise ConflictError(f"the cluster already pulls from {address}", code=ALREADY_SOURCE)
-        _check_promotion(examined.known.choice, address, request)
-        _refuse_unless(examined.decision, _TRANSIENT_CODES)
+        _check_no_promotion_conflict(examined.known.choice, address, request)
+        _raise_unless_tolerated(examined.decision, _TRANSIENT_CODES)
         first = await self._add_other_servers(login, context)
         if not request.accept_loss:
-            await self._drain(login, first)
+            await self._drain_old_source(login, first)
         with self._receiver.held():
             mark = await self._wait_for_receiver(stored)
             last = await self._requery_old_source(login, first)
-            examined = await self._wait_until_fit(login, context if request.accept_loss else last)
+            examined = await self._wait_for_candidate_catch_up(
+                login, context if request.accept_loss else last
+            )
             info = examined.report.info
             assert info is not None
-            _refuse_other_role(stored, info)
+            _check_group_member_role(stored, info)
             if self._relay.state.source_config is not mark:
                 # Refuse the failover, because another node was the leader meanwhile and may have
                 # changed the source's settings.
                 raise ConflictError("the source's settings were changed meanwhile")
             await self._receiver.records.settle(info.server_uuid)
-            _check_promotion(examined.known.choice, address, request)
+            _check_no_promotion_conflict(examined.known.choice, address, request)
             # Store the new source with a compare-and-set, which fails if the promotion has been
             # called off since the check.
             try:
-                await self._receiver.records.choose(_choice(examined, request))
+                await self._receiver.records.choose(_build_source_choice(examined, request))
             except ChoiceChangedError as error:
                 raise UnavailableError(str(error), hint="repeating is safe") from error
-            config = with_addresses(
+            config = copy_with_addresses(
                 stored, [address, *(a for a in stored.addresses if a != address)]
             )
             config.started = True
@@ -177,16 +184,18 @@ class SourceFailover:
         is_drained = last.former is not None and last.former.info is not None
         if loss and not is_drained and address != before.address:
             notes.append(f"{before.address} may have confirmed commits that are lost now: {loss}")
-        if left_out := self._relay.state.left_out.subtract(decoded(before.left_out)):
+        if left_out := self._relay.state.left_out.subtract(
+            decode_optional_gtid_set(before.left_out)
+        ):
             notes.append(
-                f"{address} was restored without {plain(str(left_out), 500)}. "
+                f"{address} was restored without {escape_and_truncate(str(left_out), 500)}. "
                 "Replicas that have applied that "
                 "differ from it, though their GTID sets are equal: rebuild them with "
-                f"`{seed_command()} --from {shell_word(address)}`"
+                f"`{instance_seed_command()} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self._wait_for_first_event(address, answer_at)
 
-    def _is_done(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
+    def _already_replicates_from(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
         """Return whether the relay already replicates from this server, so that a failover to it
         would change nothing.
         """
@@ -207,7 +216,7 @@ class SourceFailover:
         others: list[SourceInfo] = []
 
         async def ask(address: str) -> None:
-            with trio.move_on_after(QUIET_SECONDS), contextlib.suppress(KingbusError):
+            with trio.move_on_after(OLD_SOURCE_IDLE_SECONDS), contextlib.suppress(KingbusError):
                 others.append(await self._receiver.inquiry.info(replace(login, address=address)))
 
         async with trio.open_nursery() as nursery:
@@ -225,11 +234,11 @@ class SourceFailover:
         alive.
         """
         receiver, link = self._receiver, self._receiver.link()
-        seconds = ALIVE_SECONDS
+        seconds = SOURCE_LOST_AFTER_SECONDS
         if not (link.is_running or link.failures):
             # Wait longer for the login if the receiver has not tried this source, because then only
             # this login can show whether the source is alive.
-            seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2
+            seconds = login_timeout_seconds(login.config, CANDIDATE_CHECK_SECONDS_MAX) / 2
         refusal = ""
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + seconds
@@ -240,7 +249,7 @@ class SourceFailover:
                 # Do not take a refused login as a sign of life if the source was already recorded
                 # as lost, because that server has been wiped or replaced.
                 record = receiver.records.choice(login.config).promotion
-                is_lost = record.state == BEGUN and record.is_cut_off
+                is_lost = record.state == PROMOTION_BEGUN and record.is_cut_off
                 is_alive = isinstance(error, SourceBusyError) or not (
                     is_lost or isinstance(error, SourceUnreachableError)
                 )
@@ -254,18 +263,18 @@ class SourceFailover:
             finally:
                 nursery.cancel_scope.cancel()
         link = receiver.link()
-        if link.is_running and link.silent_seconds < ALIVE_SECONDS:
+        if link.is_running and link.silent_seconds < SOURCE_LOST_AFTER_SECONDS:
             doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
             return OldSourceReport(address=login.address, doubt=doubt)
         return OldSourceReport(address=login.address, doubt=refusal)
 
     async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
-        """Cancel `scope` once the source's dump has been silent for `ALIVE_SECONDS`.
+        """Cancel `scope` once the source's dump has been silent for `SOURCE_LOST_AFTER_SECONDS`.
 
         Silence from before the request counts too, so a frozen source is waited for only once.
         """
-        await trio.sleep(GONE_SECONDS)
-        while self._receiver.link().silent_seconds < ALIVE_SECONDS:  # noqa: ASYNC110 - no event
+        await trio.sleep(SILENT_SOURCE_LOGIN_SECONDS)
+        while self._receiver.link().silent_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
             await trio.sleep(_POLL_SECONDS)
         scope.cancel()
 
@@ -284,30 +293,30 @@ class SourceFailover:
         )
         return replace(context, former=replace(now, is_written_to=is_written_to))
 
-    async def _drain(self, login: Login, context: Context) -> None:
+    async def _drain_old_source(self, login: Login, context: Context) -> None:
         """Wait briefly until the old source has no transactions that a failover would leave behind.
 
         Raises SourceRefusedError or ConflictError if such transactions remain.
         """
         former, began = context.former, trio.current_time()
         if former is not None and former.info is not None and not former.info.read_only:
-            await trio.sleep(QUIET_SECONDS)
+            await trio.sleep(OLD_SOURCE_IDLE_SECONDS)
             context = await self._requery_old_source(login, context)
         while former is not None and (former.info or former.doubt or context.others):
-            decision = (await self._examine(login, context)).decision
+            decision = (await self._examine_candidate(login, context)).decision
             if decision.code != Code.UNDRAINED:
-                _refuse_unless(decision, _TRANSIENT_CODES)
+                _raise_unless_tolerated(decision, _TRANSIENT_CODES)
                 return
             if not login.config.started:
                 raise ConflictError(
                     f"{decision.text}, but the receiver is stopped",
                     hint=f"kingbus source start, and repeat. To go on without them: kingbus source "
-                    f"failover --to {shell_word(login.address)} --accept-loss",
+                    f"failover --to {quote_shell_word(login.address)} --accept-loss",
                 )
             is_hopeless = former.info is None or (
                 context.former is not None and context.former.is_written_to
             )
-            if is_hopeless or trio.current_time() - began >= DRAIN_SECONDS_MAX:
+            if is_hopeless or trio.current_time() - began >= OLD_SOURCE_DRAIN_SECONDS_MAX:
                 raise SourceRefusedError(decision.text, hint=decision.hint)
             await trio.sleep(_POLL_SECONDS)
 
@@ -319,7 +328,7 @@ class SourceFailover:
         """
         if former is None or former.info is None or (info.group is not None and info.group.role):
             return []
-        left = sets_of(former.info).never_received(
+        left = server_gtid_sets(former.info).find_gtids_missing_at_relay(
             self._relay.state.executed.union(info.gtid_executed)
         )
         return (
@@ -330,17 +339,18 @@ class SourceFailover:
 
     # -- the new source -----------------------------------------------------------------------
 
-    async def _examine(self, login: Login, context: Context) -> ExaminationResult:
+    async def _examine_candidate(self, login: Login, context: Context) -> ExaminationResult:
         try:
-            with trio.fail_after(CHECK_SECONDS_MAX):
+            with trio.fail_after(CANDIDATE_CHECK_SECONDS_MAX):
                 return await self._receiver.candidates.examine(login, context, waits=False)
         except trio.TooSlowError:
             raise SourceRefusedError(
-                f"{login.address} did not answer within {CHECK_SECONDS_MAX:.0f} s",
+                f"{login.address} did not answer within {CANDIDATE_CHECK_SECONDS_MAX:.0f} s",
                 hint=(
                     "A failover cannot wait longer, whatever source.connect-timeout says. If its "
                     "logins take long, promote it once it has caught up, and: kingbus source stop, "
-                    f"kingbus source set --addr {shell_word(login.address)}, kingbus source start"
+                    f"kingbus source set --addr {quote_shell_word(login.address)}, "
+                    "kingbus source start"
                 ),
             ) from None
 
@@ -352,31 +362,33 @@ class SourceFailover:
         after all pending proposals.
         """
         try:
-            with trio.fail_after(HALT_SECONDS_MAX):
-                await self._receiver.halted()
+            with trio.fail_after(RECEIVER_STOP_SECONDS_MAX):
+                await self._receiver.wait_until_suspended()
         except trio.TooSlowError:
             raise UnavailableError(
-                f"the receiver did not stop within {HALT_SECONDS_MAX:.0f} s",
+                f"the receiver did not stop within {RECEIVER_STOP_SECONDS_MAX:.0f} s",
                 hint="repeating is safe",
             ) from None
         if stored.started:
             await self._propose(Command(source_config=stored))
         return self._relay.state.source_config
 
-    async def _wait_until_fit(self, login: Login, context: Context) -> ExaminationResult:
+    async def _wait_for_candidate_catch_up(
+        self, login: Login, context: Context
+    ) -> ExaminationResult:
         """Wait until the new source has every transaction that the relay has, while replication
         from the old source is paused.
         """
-        give_up_at = trio.current_time() + WAIT_SECONDS_MAX
+        give_up_at = trio.current_time() + NEW_SOURCE_CATCH_UP_SECONDS_MAX
         while True:
-            examined = await self._examine(login, context)
+            examined = await self._examine_candidate(login, context)
             decision, info = examined.decision, examined.report.info
             if decision.pulls:
                 return examined
             if (
                 decision.code == Code.UNCOMPARED
                 and info is not None
-                and not possibly_errant(examined.known, info)
+                and not find_possibly_errant_gtids(examined.known, info)
             ):
                 # Accept a server that is only slow to search its binary log, because the receiver
                 # compares the histories again before it replicates.
@@ -386,7 +398,7 @@ class SourceFailover:
             is_late = trio.current_time() >= give_up_at or (
                 decision.code == Code.UNDRAINED and examined.report.is_attached
             )
-            _refuse_unless(decision, () if is_late else _TRANSIENT_CODES)
+            _raise_unless_tolerated(decision, () if is_late else _TRANSIENT_CODES)
             await trio.sleep(_POLL_SECONDS)
 
     async def _wait_for_first_event(self, address: str, answer_at: float) -> list[str]:
@@ -422,11 +434,13 @@ def _login(
     )
 
 
-def _context(request: schema.Accepting) -> Context:
+def _build_failover_context(request: schema.Accepting) -> Context:
     return Context(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
 
 
-def _check_promotion(choice: SourceChoice, address: str, request: schema.Failover) -> None:
+def _check_no_promotion_conflict(
+    choice: SourceChoice, address: str, request: schema.Failover
+) -> None:
     """Raise ConflictError if the failover conflicts with an open promotion, or its own promotion
     was called off.
     """
@@ -435,21 +449,23 @@ def _check_promotion(choice: SourceChoice, address: str, request: schema.Failove
         record.id != request.promotion or record.state not in _ACTIVE_PROMOTION_STATES
     ):
         raise ConflictError("the promotion was called off", code=OTHER_PROMOTION)
-    if record.state == CALLING_OFF or (record.state == BEGUN and record.candidate != address):
+    if record.state == PROMOTION_CALLING_OFF or (
+        record.state == PROMOTION_BEGUN and record.candidate != address
+    ):
         raise open_promotion_error(record)
 
 
-def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
+def _raise_unless_tolerated(decision: Decision, codes: Iterable[Code]) -> None:
     if not decision.pulls and decision.code not in codes:
         raise SourceRefusedError(decision.text, hint=decision.hint)
 
 
-def _choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
+def _build_source_choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
     """Build the record that chooses the server which an operator named, even if it is a former
     source.
     """
     named = Decision(action="change", code=Code.FAILOVER)
-    choice = choice_after(examined.known, examined.report, named)
+    choice = derive_source_choice(examined.known, examined.report, named)
     choice.accepted = encoded(examined.known.accepted)
     choice.unproven_at = examined.known.executed.count() if request.accept_unproven else 0
     return choice
@@ -462,20 +478,20 @@ def next_candidate(addresses: list[str], present: str) -> str:
     return (behind or others or [""])[0]
 
 
-def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
+def copy_with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
     """Return a copy of the configuration with `addresses` as the candidates."""
-    copy = copy_of(config)
+    copy = copy_protobuf_message(config)
     del copy.addresses[:]
     copy.addresses.extend(addresses)
     return copy
 
 
-def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
+def _check_group_member_role(stored: SourceConfig, info: SourceInfo) -> None:
     """Raise ConflictError if the new source has the wrong role in its replication group, because
     the relay would at once move to another member.
     """
-    role = fixed_role(stored)
-    better = better_members(info.group, role, stored)
+    role = configured_group_role(stored)
+    better = list_members_with_role(info.group, role, stored)
     if better:
         raise ConflictError(
             f"{info.address} is not a {role} of its replication group, as {better[0]} is",
@@ -488,8 +504,8 @@ def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
     group.
     """
     if info.group is not None and info.group.is_outside:
-        return [f"{address}: {OUTSIDE}. The relay follows it alone from now on"]
+        return [f"{address}: {OUTSIDE_GROUP_REASON}. The relay follows it alone from now on"]
     if not info.read_only or (info.group is not None and info.group.members):
         return []
-    promote = f"kingbus source failover --to {shell_word(address)} --promote USER"
+    promote = f"kingbus source failover --to {quote_shell_word(address)} --promote USER"
     return [f"{address} is read-only. Promote it, unless that is in progress: {promote}"]

@@ -11,7 +11,7 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.admin.common.operation import CHANGE, LeaderRoute
+from kingbus.admin.common.operation import CHANGE_ERROR_STATUSES, LeaderRoute
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.errors import KingbusError
@@ -19,13 +19,13 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.relay.relays import Relays
-from kingbus.security.secrets import SOURCE_PASSWORD, Secret, SecretError
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret, SecretError
 from kingbus.source.receiver import Receiver
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 
 _log = get_logger("admin")
 
-CHANGE_PASSWORD: Final = "/binlog/syncer/password"
+CHANGE_PASSWORD_PATH: Final = "/binlog/syncer/password"
 
 
 class StoredSource:
@@ -57,7 +57,7 @@ class StoredSource:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.addresses:
             raise ConflictError("no source is stored", hint="store one first: kingbus source set")
-        return copy_of(stored)
+        return copy_protobuf_message(stored)
 
     def channel_name(self) -> str:
         names = {number: name for name, number in self._relays.state.channels.items()}
@@ -83,7 +83,7 @@ class StoredSource:
         if secret is None:
             raise UnavailableError("this node does not have the cluster key yet")
         try:
-            return secret.open(stored.password, SOURCE_PASSWORD)
+            return secret.open(stored.password, SOURCE_PASSWORD_PURPOSE)
         except SecretError as error:
             raise ConflictError(f"the stored password cannot be read: {error}") from error
 
@@ -95,16 +95,16 @@ class StoredSource:
 
     async def seal(self, config: SourceConfig, password: str) -> None:
         """Put the password into the configuration, encrypted with the cluster key."""
-        config.password.CopyFrom((await self._keys.wait()).seal(password, SOURCE_PASSWORD))
+        config.password.CopyFrom((await self._keys.wait()).seal(password, SOURCE_PASSWORD_PURPOSE))
 
     @LeaderRoute(
         "PUT",
-        CHANGE_PASSWORD,
+        CHANGE_PASSWORD_PATH,
         role=Role.OPERATE,
         summary="Change the password for the source",
         description="The leader tries it at the present source first. If the source refuses it, "
         "the stored one stays. Pulling is not interrupted.",
-        failures=(*CHANGE, 502),
+        failures=(*CHANGE_ERROR_STATUSES, 502),
         dials=(),
     )
     async def change_password(self, request: schema.SourcePassword) -> str:
@@ -112,10 +112,10 @@ class StoredSource:
         interrupted.
         """
         async with self.lock:
-            await self.use_password(request.mysql_password)
+            await self.verify_and_store_password(request.mysql_password)
         return ""
 
-    async def use_password(self, password: str) -> None:
+    async def verify_and_store_password(self, password: str) -> None:
         config = self.config()
         # Retry an unchanged password that was refused, because it may have been set again on the
         # source.
@@ -123,7 +123,7 @@ class StoredSource:
         if self.password() == password and "source-password" not in codes:
             return
         try:
-            await self._receiver.ask_info(config, password)
+            await self._receiver.query_server_info(config, password)
         except KingbusError as error:
             raise SourceRefusedError(str(error), hint=error.hint) from error
         await self._propose_password(config, password)
@@ -138,7 +138,7 @@ class StoredSource:
         self._receiver.expect(config)
         await self.propose(Command(source_config=config))
 
-    async def reseal_password(self) -> None:
+    async def reencrypt_password(self) -> None:
         """Encrypt the stored password with the current cluster key, if it was encrypted with
         another key.
         """
@@ -153,4 +153,4 @@ class StoredSource:
                 # Leave a password that cannot be decrypted as it is; it was unreadable before the
                 # key change too.
                 return
-            await self._propose_password(copy_of(stored), password.reveal())
+            await self._propose_password(copy_protobuf_message(stored), password.reveal())

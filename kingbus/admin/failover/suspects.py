@@ -14,34 +14,39 @@ import trio
 from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
-from kingbus.admin.common.operation import LeaderRoute, Repeat
+from kingbus.admin.common.operation import LeaderRoute, RepeatedRequestRule
 from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.stored_source import StoredSource
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.sighting import read_signs, with_binlog
-from kingbus.source.choice.fitness import leads_to, rebuild_command
+from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
+from kingbus.source.choice.fitness import channel_connects_to, rebuild_command
 from kingbus.source.choice.inquiry import Login
 from kingbus.source.receiver import Receiver
 from kingbus.state import suspects
-from kingbus.state.filtered_replicas import filtered_as
-from kingbus.state.instances import SEEDING, SOURCE, Instance
+from kingbus.state.filtered_replicas import get_table_filter_user
+from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, Instance
 from kingbus.state.suspects import (
-    COMPARED,
+    COMPARISON_REASON_PREFIX,
     REASON_CHARS_MAX,
-    Sighting,
+    ServerObservation,
     Verification,
-    record_of,
-    suspicion_of,
+    describe_data_loss_risk,
+    find_server_record,
 )
-from kingbus.texts import plain, reseeded_command, shell_word, verify_command
+from kingbus.texts import (
+    escape_and_truncate,
+    instance_verify_command,
+    quote_shell_word,
+    source_reseeded_command,
+)
 
-OBSERVE_SECONDS_MAX: Final = 3.0
+SERVER_OBSERVE_SECONDS_MAX: Final = 3.0
 
 
-class Suspects:
+class SuspectServerOperations:
     """Records observations that show whether the rows of one channel's servers may differ from the
     source's.
     """
@@ -54,7 +59,7 @@ class Suspects:
         self._records = receiver.records
         self._stored = stored
 
-    def _choice(self) -> SourceChoice:
+    def _current_source_choice(self) -> SourceChoice:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
 
     async def observe(self, login: Login, ours: frozenset[str]) -> None:
@@ -64,43 +69,45 @@ class Suspects:
         Failures are ignored. `ours` holds the addresses and identities of the relay and its
         sources.
         """
-        if not self._records.keeps_suspects:
+        if not self._records.can_record_row_loss:
             return
-        with trio.move_on_after(OBSERVE_SECONDS_MAX), suppress(KingbusError):
+        with trio.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
             with closing(await self._inquiry.connect(login)) as connection:
-                signs = await connection.read(partial(read_signs, address=login.address))
-                links = [each for each in signs.links if leads_to(each, ours)]
+                signs = await connection.read(partial(read_row_loss_signs, address=login.address))
+                links = [each for each in signs.links if channel_connects_to(each, ours)]
                 sighting = replace(signs, links=links).sighting()
-                if (wanted := self._sighting_reply(sighting)).wants_binlog:
-                    add = partial(with_binlog, sighting=sighting, since=wanted.shutdown_since)
+                if (wanted := self._build_observation_reply(sighting)).wants_binlog:
+                    add = partial(
+                        add_binlog_evidence, sighting=sighting, since=wanted.shutdown_since
+                    )
                     sighting = await connection.read(add)
-            await self._note(sighting)
+            await self._record_observation(sighting)
 
-    def _sighting_reply(self, sighting: Sighting) -> replies.SightingData:
+    def _build_observation_reply(self, sighting: ServerObservation) -> replies.SightingData:
         """Build the reply to a client's report about a database server. The reply says whether the
         server's data is suspect, and what the leader still needs from its binary log to rule out a
         crash.
         """
-        choice = self._choice()
-        record = record_of(choice, sighting.identity)
+        choice = self._current_source_choice()
+        record = find_server_record(choice, sighting.identity)
         since = record.binlog if suspects.needs_shutdown_check(record, sighting) else None
         is_noted = record.binlog and record.started == sighting.started
         is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
         return replies.SightingData(
-            suspect=suspicion_of(choice, sighting.identity),
+            suspect=describe_data_loss_risk(choice, sighting.identity),
             suspect_number=record.suspect_number,
-            is_stored=self._records.keeps_suspects,
-            wants_binlog=self._records.keeps_suspects and is_wanted,
+            is_stored=self._records.can_record_row_loss,
+            wants_binlog=self._records.can_record_row_loss and is_wanted,
             shutdown_since=since,
         )
 
-    async def _note(self, sighting: Sighting) -> None:
+    async def _record_observation(self, sighting: ServerObservation) -> None:
         entries = self._records.instances()
-        if any(each.address == sighting.address and each.role == SEEDING for each in entries):
+        if any(each.address == sighting.address and each.role == ROLE_SEEDING for each in entries):
             # Record nothing about a server that is being seeded, because the copy will replace its
             # rows.
             return
-        if self._records.keeps_suspects:
+        if self._records.can_record_row_loss:
             await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
 
     @LeaderRoute(
@@ -113,9 +120,9 @@ class Suspects:
         reply=replies.SightingData,
     )
     async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
-        sighting = Sighting(**request.model_dump(exclude={"channel"}))
-        await self._note(sighting)
-        return self._sighting_reply(sighting).model_dump()
+        sighting = ServerObservation(**request.model_dump(exclude={"channel"}))
+        await self._record_observation(sighting)
+        return self._build_observation_reply(sighting).model_dump()
 
     @LeaderRoute(
         "PUT",
@@ -128,11 +135,13 @@ class Suspects:
     async def note_verification(self, request: schema.RecordVerification) -> str:
         self._check_suspects_supported()
         fields = request.model_dump(exclude={"channel"})
-        fields["difference"] = plain(request.difference, REASON_CHARS_MAX)
+        fields["difference"] = escape_and_truncate(request.difference, REASON_CHARS_MAX)
         said: list[str] = []
         await self._records.amend(
             lambda choice: said.append(
-                suspects.note_verification(choice, Verification(**fields), int(time.time()))
+                suspects.record_verification_result(
+                    choice, Verification(**fields), int(time.time())
+                )
             )
         )
         return said[-1]
@@ -143,13 +152,15 @@ class Suspects:
         role=Role.OPERATE,
         summary="Declare that a suspect server has all rows",
         description="The relay does not check that; `instance verify` does.",
-        repeat=Repeat(refused=404),
+        repeat=RepeatedRequestRule(refused=404),
     )
     async def note_reseeded(self, request: schema.NameServer) -> str:
         identity = request.server_uuid.lower()
         async with self._stored.lock:
-            choice = self._choice()
-            if not (suspicion_of(choice, identity) or filtered_as(choice, identity)):
+            choice = self._current_source_choice()
+            if not (
+                describe_data_loss_risk(choice, identity) or get_table_filter_user(choice, identity)
+            ):
                 raise NotFoundError(
                     f"{identity} is not on record as suspect, or as a replica with --tables",
                     hint="kingbus instance list",
@@ -160,30 +171,30 @@ class Suspects:
             # receives only some tables.
             else:
                 config = self._relay.state.source_config or SourceConfig()
-                await filtered_replicas.remove(self._records, config, identity)
+                await filtered_replicas.forget_filtered_replica(self._records, config, identity)
         return ""
 
     def _check_suspects_supported(self) -> None:
-        if not self._records.keeps_suspects:
+        if not self._records.can_record_row_loss:
             raise ConflictError(
                 "the relay has not pulled from a source yet, or a member is too old to record this",
                 hint="kingbus cluster upgrade-check",
             )
 
 
-def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
+def suspect_server_problem(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
     """Return a health problem if the source or a failover candidate may have rows that differ from
     the other servers', and otherwise None. Other replicas are not reported, because they may differ
     on purpose.
     """
-    is_source = entry.role == SOURCE
-    is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped
+    is_source = entry.role == ROLE_SOURCE
+    is_candidate = entry.may_promote and entry.role != ROLE_SEEDING and not entry.is_wiped
     if not (entry.doubt and (is_source or is_candidate)):
         return None
-    address, vouch = entry.address, reseeded_command(entry.identity)
+    address, vouch = entry.address, source_reseeded_command(entry.identity)
     text = f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}"
-    sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.doubt]
-    is_proven = entry.suspect.startswith(COMPARED)
+    sound = [e.address for e in entries if e.may_promote and e.role != ROLE_SEEDING and not e.doubt]
+    is_proven = entry.suspect.startswith(COMPARISON_REASON_PREFIX)
     if not entry.suspect:
         text = f"{'the source ' if is_source else ''}{address} may be suspect: {entry.doubt}"
         action = "kingbus doctor --as USER"
@@ -198,17 +209,18 @@ def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
         action = vouch
         advice = f"to choose this server, and accept its rows as they are: `{vouch}`"
     elif is_source:
-        promote = f"kingbus source failover --to {shell_word(sound[0])} --promote USER"
-        verify = f"{verify_command(address)} --against {shell_word(sound[0])}"
+        promote = f"kingbus source failover --to {quote_shell_word(sound[0])} --promote USER"
+        verify = f"{instance_verify_command(address)} --against {quote_shell_word(sound[0])}"
         action = promote if is_proven else verify
         advice = (
             f"compare it with a replica: `{verify}`. If they differ, promote the replica: "
             f"`{promote}`. To accept the source's rows as they are: `{vouch}`"
         )
     else:
-        action = rebuild_command(entry) if is_proven else verify_command(address)
+        action = rebuild_command(entry) if is_proven else instance_verify_command(address)
         advice = (
-            f"compare its rows with the source's: `{verify_command(address)}`. If they differ, "
+            "compare its rows with the source's: "
+            f"`{instance_verify_command(address)}`. If they differ, "
             f"rebuild it: `{rebuild_command(entry)}`. To accept its rows as they are: `{vouch}`"
         )
     code = "source-suspect" if is_source else "instance-suspect"

@@ -14,7 +14,7 @@ from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableEr
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     LeaderCall,
     Route,
 )
@@ -25,8 +25,8 @@ from kingbus.errors import KingbusError
 if TYPE_CHECKING:
     from kingbus.archive.checks import ArchiveChecks
 
-ARCHIVE_END: Final = "/internal/archive/end"
-END_SECONDS_MAX: Final = 1.0
+ARCHIVE_END_PATH: Final = "/internal/archive/end"
+ARCHIVE_END_CALL_SECONDS_MAX: Final = 1.0
 
 
 class ArchiveOperations:
@@ -65,23 +65,26 @@ class ArchiveOperations:
         archive = self._channel("").archive
         if archive is None:
             return None
-        status = views.archive_status(archive)
+        status = views.describe_archive_status(archive)
         if status.files_missing and self._checks is not None:
-            status.backup_after_gap = self._checks.complete_backup()
+            status.backup_after_gap = self._checks.backup_covering_purged()
         if not status.archiving:
-            with contextlib.suppress(KingbusError), trio.move_on_after(END_SECONDS_MAX):
-                _, end = await self._attempt("GET", ARCHIVE_END, None, wait=False)
+            with (
+                contextlib.suppress(KingbusError),
+                trio.move_on_after(ARCHIVE_END_CALL_SECONDS_MAX),
+            ):
+                _, end = await self._attempt("GET", ARCHIVE_END_PATH, None, wait=False)
                 if isinstance(end, dict):
                     status = status.model_copy(update=end)
         return status
 
-    @LeaderCall("GET", ARCHIVE_END)
+    @LeaderCall("GET", ARCHIVE_END_PATH)
     def end(self) -> dict[str, Any] | None:
         """Return the time and the GTID set up to which everything is archived, or None without an
         archive.
         """
         archive = self._channel("").archive
-        return views.archive_end(archive) if archive is not None else None
+        return views.describe_archive_end(archive) if archive is not None else None
 
     @Route(
         "GET", "/archive/files", role=Role.READ, summary="The files in the archive", failures=(503,)
@@ -106,7 +109,7 @@ class ArchiveOperations:
         from kingbus.archive.verify import accepted_gaps
 
         try:
-            files, faults = await self._configured_checks().files()
+            files, faults = await self._require_archive_checks().files()
         except ArchiveError as error:
             raise UnavailableError(str(error), hint=error.hint) from error
         return replies.ArchiveToVerifyData(
@@ -128,7 +131,7 @@ class ArchiveOperations:
         "/archive/verify/file",
         role=Role.OPERATE,
         summary="Read and check a part of an archived file",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
         changes_nothing=True,
     )
     async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:
@@ -136,7 +139,7 @@ class ArchiveOperations:
         UnavailableError.
         """
         try:
-            found = await self._configured_checks().check(request.file, request.chunk)
+            found = await self._require_archive_checks().check(request.file, request.chunk)
         except ArchiveError as error:
             raise UnavailableError(str(error), hint=error.hint) from error
         if found is None:
@@ -145,7 +148,7 @@ class ArchiveOperations:
             size=found.size, next_chunk=found.next_chunk, problem=found.problem or None
         )
 
-    def _configured_checks(self) -> "ArchiveChecks":
+    def _require_archive_checks(self) -> "ArchiveChecks":
         if self._checks is None:
             raise ConflictError("no archive is configured")
         return self._checks

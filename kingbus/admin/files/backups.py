@@ -14,28 +14,28 @@ from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundErr
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_key
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import BackupNote, Command
 from kingbus.relay.relays import Relays
-from kingbus.state.backups import limit_reached
+from kingbus.state.backups import describe_backup_limit
 
 if TYPE_CHECKING:
     from kingbus.archive.checks import ArchiveChecks
 
-BACKUPS_AT_ONCE: Final = 50
+BACKUPS_PER_CHUNK: Final = 50
 """How many backups are formatted at a time. The number is small because GTID sets may be long."""
 
 _log = get_logger("admin")
 
 
-class Backups:
+class BackupOperations:
     """The admin operations that list, register and forget backups.
 
     `backups_changed` copies the list of backups to the archive, and returns a warning if that
@@ -65,8 +65,8 @@ class Backups:
         noted, checks = sorted(self._relays.state.backups.items()), self._checks
         purged = self._relays.state.purged if checks is None else checks.purged()
         purged = purged.subtract(self._relays.state.given_up)
-        for at in range(0, len(noted), BACKUPS_AT_ONCE):
-            some = noted[at : at + BACKUPS_AT_ONCE]
+        for at in range(0, len(noted), BACKUPS_PER_CHUNK):
+            some = noted[at : at + BACKUPS_PER_CHUNK]
             yield await trio.to_thread.run_sync(views.backups, some, purged)
 
     async def _with_warning(
@@ -98,13 +98,13 @@ class Backups:
             raise BadRequestError(f"gtids must be a GTID set: {error}") from None
         if not gtids:
             raise BadRequestError("gtids must be a GTID set: it is empty")
-        if not _origins(gtids) & _origins(state.executed):
+        if not _gtid_origin_servers(gtids) & _gtid_origin_servers(state.executed):
             raise ConflictError(
                 "the backup has no transaction of this relay's source",
                 hint="kingbus source status shows what the relay has executed",
             )
         note = BackupNote(name=request.name, gtids=gtids.encode(), time=int(time.time()))
-        if reason := limit_reached(state.backups, note):
+        if reason := describe_backup_limit(state.backups, note):
             raise ConflictError(reason, hint="forget old ones: kingbus backup forget NAME")
         warning = await self._store_backup(note)
         _log.info("backup registered", backup=request.name)
@@ -116,7 +116,7 @@ class Backups:
         role=Role.OPERATE,
         summary="Forget a backup",
         reply_from=list_backups,
-        repeat=Repeat(
+        repeat=RepeatedRequestRule(
             refused=404, is_done=lambda applied, body: body["name"] not in applied.state.backups
         ),
     )
@@ -134,9 +134,9 @@ class Backups:
         return await self._backups_changed() if self._backups_changed is not None else ""
 
 
-def _origins(gtids: GtidSet) -> set[bytes]:
+def _gtid_origin_servers(gtids: GtidSet) -> set[bytes]:
     """Return the server uuids in a GTID set.
 
     For MariaDB return the domains instead, because a position may name any server of a domain.
     """
-    return {uuid[:-4] if is_key(uuid) else uuid for uuid in gtids.uuids()}
+    return {uuid[:-4] if is_mariadb_key(uuid) else uuid for uuid in gtids.uuids()}

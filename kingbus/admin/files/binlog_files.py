@@ -15,7 +15,7 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     ChannelName,
     Query,
-    Raw,
+    RawReply,
     Route,
 )
 from kingbus.admin.files.file_list import FileLists
@@ -23,19 +23,23 @@ from kingbus.mysql.errors import MySQLError
 
 # This limits the binlog events in one reply to a few megabytes. A client gets the following events
 # with the `from` parameter.
-EVENTS_MAX: Final = 10_000
+EVENTS_PER_REPLY_MAX: Final = 10_000
 # This limits the binlog bytes in one reply, because each request holds them in memory. A client
 # gets the following bytes with the `from` parameter.
 CONTENT_BYTES_MAX: Final = 4 << 20
-TOTAL_HEADER: Final = "kingbus-file-bytes"
-CLOSED_HEADER: Final = "kingbus-file-closed"
-_BYTES: Final = "application/octet-stream"
+FILE_SIZE_HTTP_HEADER: Final = "kingbus-file-bytes"
+FILE_CLOSED_HTTP_HEADER: Final = "kingbus-file-closed"
+_BINARY_MEDIA_TYPE: Final = "application/octet-stream"
 
-WithGtids = Annotated[
+IncludeGtidsParameter = Annotated[
     bool, Query(description="false leaves out `previous_gtids`, which may be large")
 ]
-_Position = Annotated[int, Query(alias="from", ge=0, description="where an event begins")]
-_Offset = Annotated[int, Query(alias="from", ge=0, description="the first byte wanted")]
+_EventPositionParameter = Annotated[
+    int, Query(alias="from", ge=0, description="where an event begins")
+]
+_ByteOffsetParameter = Annotated[
+    int, Query(alias="from", ge=0, description="the first byte wanted")
+]
 
 
 class BinlogFiles:
@@ -49,7 +53,7 @@ class BinlogFiles:
 
     @Route("GET", "/binlog/files", role=Role.READ, summary="The files held", failures=(404,))
     def files(
-        self, channel: ChannelName = "", *, gtids: WithGtids = True
+        self, channel: ChannelName = "", *, gtids: IncludeGtidsParameter = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
         found = self._channel(channel)
         return self._lists.held(found.relay.state, found.archive, gtids=gtids)
@@ -65,8 +69,8 @@ class BinlogFiles:
     async def events(
         self,
         file: str,
-        position: _Position = 4,
-        limit: Annotated[int, Query(ge=1, le=EVENTS_MAX)] = 100,
+        position: _EventPositionParameter = 4,
+        limit: Annotated[int, Query(ge=1, le=EVENTS_PER_REPLY_MAX)] = 100,
         channel: ChannelName = "",
     ) -> list[replies.EventData]:
         """List events of a file. Raises NotFoundError, and BadRequestError for a wrong position."""
@@ -84,23 +88,27 @@ class BinlogFiles:
         role=Role.REPLICATION,
         summary="Bytes of a file of this node, as the source has them",
         description="At most `limit` bytes from byte `from` on; fewer at the end of what is "
-        f"visible. `{TOTAL_HEADER}` tells how many there are, `{CLOSED_HEADER}` whether no more "
+        f"visible. `{FILE_SIZE_HTTP_HEADER}` tells how many there "
+        f"are, `{FILE_CLOSED_HTTP_HEADER}` whether no more "
         "will come.",
         failures=(400, 404, 503),
-        responses={200: {"content": {_BYTES: {}}}},
+        responses={200: {"content": {_BINARY_MEDIA_TYPE: {}}}},
     )
     async def content(
         self,
         file: str,
-        offset: _Offset = 0,
+        offset: _ByteOffsetParameter = 0,
         limit: Annotated[int, Query(ge=1, le=CONTENT_BYTES_MAX)] = CONTENT_BYTES_MAX,
         channel: ChannelName = "",
-    ) -> Raw:
+    ) -> RawReply:
         """Return raw bytes of a binlog file. `offset` counts the stored bytes, so it equals the
         binlog position unless parts of the file are missing.
         """
         chunk = await self._channel(channel).content(file, offset, limit)
         if chunk is None:
             raise NotFoundError(f"no such file: {file}")
-        headers = {TOTAL_HEADER: str(chunk.total), CLOSED_HEADER: str(chunk.closed).lower()}
-        return Raw(content=chunk.data, media_type=_BYTES, headers=headers)
+        headers = {
+            FILE_SIZE_HTTP_HEADER: str(chunk.total),
+            FILE_CLOSED_HTTP_HEADER: str(chunk.closed).lower(),
+        }
+        return RawReply(content=chunk.data, media_type=_BINARY_MEDIA_TYPE, headers=headers)

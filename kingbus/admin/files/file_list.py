@@ -17,7 +17,7 @@ from kingbus.admin.api import replies
 from kingbus.admin.common import views
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 
 FILES_AT_ONCE: Final = 200
-ARCHIVED_AT_ONCE: Final = 20
-SET_BYTES_AT_ONCE: Final = 2 << 20
+ARCHIVED_FILES_PER_CHUNK: Final = 20
+GTID_SET_BYTES_PER_CHUNK: Final = 2 << 20
 """How many bytes of encoded GTID sets are decompressed in one iteration of the event loop, which
 takes a few milliseconds.
 """
 
-_NONE_WANTED: Final = b""
-_PendingFile: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
+_GTIDS_NOT_REQUESTED: Final = b""
+_FileToFormat: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
 """A binlog file that waits to be formatted for the API: its index record, its cached GTID text or
 None, its encoded GTID set if no text is cached, and whether the file is archived.
 """
@@ -64,24 +64,24 @@ class FileLists:
         texts = self._held.setdefault(state, {})
         for ordinal in [each for each in list(texts) if state.file(each) is None]:
             del texts[ordinal]
-        taken: list[_PendingFile] = []
+        taken: list[_FileToFormat] = []
         set_bytes = 0
         for held in list(state.files):
-            known = texts.get(held.ordinal) if gtids else _NONE_WANTED
+            known = texts.get(held.ordinal) if gtids else _GTIDS_NOT_REQUESTED
             encoded = state.previous_gtids(held) if known is None else b""
             if known is None and not encoded:
                 continue  # Skip a file that has been purged since the listing began.
             # Copy the index record of the open binlog file, because it keeps changing while another
             # thread formats it.
-            row = held if held.closed else copy_of(held)
+            row = held if held.closed else copy_protobuf_message(held)
             archived = archive.has(held) if archive is not None else None
             taken.append((row, known, encoded, archived))
             set_bytes += len(encoded)
-            if len(taken) >= FILES_AT_ONCE or set_bytes >= SET_BYTES_AT_ONCE:
-                yield await trio.to_thread.run_sync(_files, texts, taken)
+            if len(taken) >= FILES_AT_ONCE or set_bytes >= GTID_SET_BYTES_PER_CHUNK:
+                yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken)
                 taken, set_bytes = [], 0
         if taken:
-            yield await trio.to_thread.run_sync(_files, texts, taken)
+            yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken)
 
     async def archived(
         self, archive: "Archiver | None"
@@ -91,15 +91,15 @@ class FileLists:
         present = {file.key for file in files}
         for key in [each for each in list(self._archived) if each[0] not in present]:
             del self._archived[key]
-        for at in range(0, len(files), ARCHIVED_AT_ONCE):
-            some = files[at : at + ARCHIVED_AT_ONCE]
-            yield await trio.to_thread.run_sync(self._archived_files, some)
+        for at in range(0, len(files), ARCHIVED_FILES_PER_CHUNK):
+            some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
+            yield await trio.to_thread.run_sync(self._format_archived_files, some)
 
-    def _archived_files(
+    def _format_archived_files(
         self, files: "Sequence[ArchivedFile]"
     ) -> Sequence[replies.ArchivedFileData]:
         return [
-            views.archived_file(
+            views.describe_archived_file(
                 file,
                 previous_gtids=self._text((file.key, "before"), file.before.copy),
                 gtids=self._text((file.key, "in it"), partial(file.after.subtract, file.before)),
@@ -116,7 +116,9 @@ class FileLists:
         return text
 
 
-def _files(texts: dict[int, bytes], taken: Iterable[_PendingFile]) -> Sequence[replies.FileData]:
+def _format_binlog_files(
+    texts: dict[int, bytes], taken: Iterable[_FileToFormat]
+) -> Sequence[replies.FileData]:
     """Format a batch of files, and add the GTID texts of closed files to the cache `texts`."""
     found = []
     for row, known, encoded, archived in taken:
@@ -125,9 +127,9 @@ def _files(texts: dict[int, bytes], taken: Iterable[_PendingFile]) -> Sequence[r
             text = str(GtidSet.decode(encoded))
             if row.closed:
                 texts[row.ordinal] = _compress_text(text)
-        elif known is not _NONE_WANTED:
+        elif known is not _GTIDS_NOT_REQUESTED:
             text = _decompress_text(known)
-        found.append(views.file_data(row, previous_gtids=text, archived=archived))
+        found.append(views.describe_binlog_file(row, previous_gtids=text, archived=archived))
     return found
 
 

@@ -12,20 +12,20 @@ from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     ChannelName,
     LeaderCall,
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
-from kingbus.admin.files.binlog_files import BinlogFiles, WithGtids
+from kingbus.admin.files.binlog_files import BinlogFiles, IncludeGtidsParameter
 from kingbus.retention.purger import Purger
 
-PURGE: Final = "/binlog/purge"
+PURGE_PATH: Final = "/binlog/purge"
 
 
-class Purges:
+class PurgeOperations:
     """The admin operations that purge binlog files. The leader's `purger` decides for all
     members.
     """
@@ -47,7 +47,7 @@ class Purges:
 
     @Route(
         "GET",
-        PURGE,
+        PURGE_PATH,
         role=Role.READ,
         summary="The replicas that a purge would cut off",
         description="Takes the arguments of a purge, but purges nothing.",
@@ -59,9 +59,9 @@ class Purges:
     ) -> object:
         given = {"to": to, "before": before, "channel": channel or None}
         body = {name: value for name, value in given.items() if value is not None}
-        return await self._forward("GET", PURGE, body)
+        return await self._forward("GET", PURGE_PATH, body)
 
-    @LeaderCall("GET", PURGE)
+    @LeaderCall("GET", PURGE_PATH)
     async def find_cut_off(
         self, request: schema.PurgeBinlogs, channel: str
     ) -> list[dict[str, Any]]:
@@ -75,24 +75,26 @@ class Purges:
             files = found.relay.state.files[:-1]
             missing = [row.first_index for row in files if not found.archive.has(row)]
             lost = [each for each in lost if any(at >= each.need.index for at in missing)]
-        return [views.seen_replica(each, channel, time.time()).model_dump() for each in lost]
+        return [
+            views.describe_known_replica(each, channel, time.time()).model_dump() for each in lost
+        ]
 
     @Route(
         "POST",
-        PURGE,
+        PURGE_PATH,
         role=Role.OPERATE,
         summary="Purge files on all members",
         description="Purges files before `to`, or last written before the time `before`, but never "
         "the open one or one that an attached replica is reading. The reply lists the files left.",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
     )
     async def purge(
-        self, request: schema.PurgeBinlogs, *, gtids: WithGtids = True
+        self, request: schema.PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
-        await self._forward("POST", PURGE, request.model_dump(mode="json", exclude_unset=True))
+        await self._forward("POST", PURGE_PATH, request.model_dump(mode="json", exclude_unset=True))
         return self._files.files(request.channel, gtids=gtids)
 
-    @LeaderCall("POST", PURGE)
+    @LeaderCall("POST", PURGE_PATH)
     async def purge_everywhere(self, request: schema.PurgeBinlogs, channel: str) -> str:
         """Purge files on all members.
 
@@ -112,7 +114,7 @@ class Purges:
         role=Role.OPERATE,
         summary="Forget a replica that will not return",
         description="No files are kept for it any more. If it attaches again, it is known again.",
-        repeat=Repeat(refused=404),
+        repeat=RepeatedRequestRule(refused=404),
     )
     async def forget_replica(self, request: schema.ForgetReplica, channel: str) -> str:
         number = self._channel(channel).relay.state.channel

@@ -28,25 +28,27 @@ from kingbus.storage.errors import StorageError
 
 HASH_BYTES_MAX = 32 << 20
 """The most bytes that one request hashes, which takes a fraction of a second at disk speed."""
-READ_BYTES = 4 << 20
+HASH_READ_CHUNK_BYTES = 4 << 20
 ENTRIES_BYTES_MAX = 4 << 20
 """The most bytes of Raft log entries in one reply. The first entry is always included, even if it
 is larger; an entry has at most 16 MiB plus its metadata.
 """
-WAIT_SECONDS_MAX = 5.0
+STATE_HASH_WAIT_SECONDS_MAX = 5.0
 
-_HEAD = struct.Struct("<QQBQ")
-_GONE: Final = {410: {"description": "purged, or passed already"}}
-_Index = Annotated[int, Query(ge=0, description="of the log")]
+_ENTRY_HASH_HEADER_STRUCT = struct.Struct("<QQBQ")
+_HTTP_410_RESPONSE_DOC: Final = {410: {"description": "purged, or passed already"}}
+_RaftIndexParameter = Annotated[int, Query(ge=0, description="of the log")]
 
 
-class EntryLog(Protocol):
-    """The methods of the Raft log that this module uses. `read` and `check_ends` block."""
+class RaftEntryLog(Protocol):
+    """The methods of the Raft log that this module uses. `read` and `check_headers_and_footers`
+    block.
+    """
 
     def first_index(self) -> int: ...
     def last_index(self) -> int: ...
     def read(self, lo: int, hi: int, max_bytes: int) -> Sequence[Entry]: ...
-    def check_ends(self, lo: int, hi: int) -> None: ...
+    def check_headers_and_footers(self, lo: int, hi: int) -> None: ...
 
 
 class StorageOperations:
@@ -61,7 +63,7 @@ class StorageOperations:
     def __init__(
         self,
         *,
-        log: EntryLog,
+        log: RaftEntryLog,
         applied: Callable[[], int],
         digest_at: Callable[[int], Awaitable[str | None]],
         runner: Runner,
@@ -79,16 +81,18 @@ class StorageOperations:
         role=Role.READ,
         summary="A hash over entries of this node's log",
         failures=(400, 404, 410),
-        responses=_GONE,
+        responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def hash(self, from_index: _Index, through_index: _Index) -> replies.HashData:
+    async def hash(
+        self, from_index: _RaftIndexParameter, through_index: _RaftIndexParameter
+    ) -> replies.HashData:
         """Hash the applied Raft log entries from `from_index` on, for comparison with other nodes.
         The hashed range may end before `through_index`.
 
         Raises GoneError for an index before the log's start, and NotFoundError for an index after
         the applied index. Damaged entries are reported in the reply, not as an error.
         """
-        self._check(from_index, through_index, self._applied())
+        self._check_entry_range_stored(from_index, through_index, self._applied())
         async with self._one:
             return await self._runner(self._hash_entries, from_index, through_index)
 
@@ -96,8 +100,12 @@ class StorageOperations:
         total, index, whole, problem = 0, first, sha256(), None
         try:
             while index <= through and total < HASH_BYTES_MAX:
-                for entry in self._log.read(index, through + 1, READ_BYTES):
-                    whole.update(_HEAD.pack(entry.index, entry.term, entry.type, len(entry.data)))
+                for entry in self._log.read(index, through + 1, HASH_READ_CHUNK_BYTES):
+                    whole.update(
+                        _ENTRY_HASH_HEADER_STRUCT.pack(
+                            entry.index, entry.term, entry.type, len(entry.data)
+                        )
+                    )
                     whole.update(entry.data)
                     total += len(entry.data)
                     index = entry.index + 1
@@ -107,7 +115,7 @@ class StorageOperations:
             problem = str(error)
         except CompactedError:
             raise GoneError(f"entry {index} was purged meanwhile") from None
-        self._log.check_ends(first, index)
+        self._log.check_headers_and_footers(first, index)
         return replies.HashData(
             from_index=first,
             next_index=index,
@@ -122,14 +130,14 @@ class StorageOperations:
         role=Role.READ,
         summary="The hash of the relay state at an index",
         failures=(400, 404, 410, 503),
-        responses=_GONE,
+        responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def state(self, index: _Index) -> replies.StateHashData:
+    async def state(self, index: _RaftIndexParameter) -> replies.StateHashData:
         """Return a hash of this node's replicated state at exactly this Raft log index, for
         comparison with other nodes. Raises GoneError if the node has already applied later entries.
         """
         digest: str | None = None
-        with trio.move_on_after(WAIT_SECONDS_MAX) as timeout:
+        with trio.move_on_after(STATE_HASH_WAIT_SECONDS_MAX) as timeout:
             digest = await self._digest_at(index)
         if timeout.cancelled_caught:
             raise UnavailableError(f"index {index} is not applied here yet")
@@ -143,7 +151,7 @@ class StorageOperations:
         role=Role.ADMIN,
         summary="Entries of this node's log, to repair another",
         failures=(400, 404, 409, 410),
-        responses=_GONE,
+        responses=_HTTP_410_RESPONSE_DOC,
         changes_nothing=True,
         is_large=True,
     )
@@ -152,7 +160,7 @@ class StorageOperations:
         as fit into one reply, but at least one.
         """
         first, stop = request.from_index, request.to_index + 1
-        self._check(first, stop - 1, self._log.last_index())
+        self._check_entry_range_stored(first, stop - 1, self._log.last_index())
         async with self._one:
             try:
                 return await self._runner(self._read, first, stop)
@@ -172,7 +180,7 @@ class StorageOperations:
             for entry in self._log.read(first, stop, ENTRIES_BYTES_MAX)
         ]
 
-    def _check(self, first: int, last: int, end: int) -> None:
+    def _check_entry_range_stored(self, first: int, last: int, end: int) -> None:
         if first < self._log.first_index():
             raise GoneError(
                 f"entry {first} was purged; the log begins at {self._log.first_index()}"

@@ -23,18 +23,35 @@ from urllib.parse import parse_qs
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.roles import ADMIN_TOKEN, ANYONE, READ_TOKEN, STRANGER, Caller, Role
+from kingbus.accounts.roles import (
+    ADMIN_TOKEN,
+    ANONYMOUS_CALLER,
+    CALLER_WITHOUT_AUTH,
+    READ_TOKEN,
+    Caller,
+    Role,
+)
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError
 from kingbus.admin.api.portable_json import fault_of_body
-from kingbus.admin.common.audit import DIALING, Audit
-from kingbus.admin.http.audit_details import details_of, user_fields, users_in
-from kingbus.admin.http.callers import Callers, Logins
-from kingbus.admin.http.rules import PRIMARY_PATH, READING, Rule, Rules, route_path
-from kingbus.admin.service.anonymity import marked
-from kingbus.inputs.user_names import masked_in
+from kingbus.admin.common.audit import CONNECTING_CHANGE_STARTED, Audit
+from kingbus.admin.http.audit_details import (
+    format_audit_details,
+    user_name_fields_for_path,
+    user_names_in_body,
+)
+from kingbus.admin.http.callers import CallerAuthenticator, Logins
+from kingbus.admin.http.rules import (
+    PRIMARY_PATH,
+    READ_ONLY_HTTP_METHODS,
+    AccessRule,
+    AccessRuleTable,
+    route_template_for_path,
+)
+from kingbus.admin.service.anonymity import mark_request_anonymous
+from kingbus.inputs.user_names import mask_passwords_in_text
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Authentication
-from kingbus.security.requirement import PLAIN
+from kingbus.security.requirement import NO_TLS_CONNECTION
 from kingbus.security.secrets import Secret
 
 _log = get_logger("admin")
@@ -44,7 +61,7 @@ BODY_BYTES_MAX = 1 << 20
 # This limits the time to receive a request body. Even a very slow real client sends a full body
 # within this time.
 BODY_SECONDS_MAX = 30.0
-OPEN_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH, "/authority", "/join", "/"})
+PATHS_WITHOUT_AUTH = frozenset({"/health", "/ready", PRIMARY_PATH, "/authority", "/join", "/"})
 """The paths that need no credentials.
 
 They are for load balancers and joining nodes, which have no tokens, for clients that must know the
@@ -55,32 +72,32 @@ HEALTH_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH})
 """The paths that skip the checks against browsers. They reveal nothing useful to a web page, and
 load balancers may use any host name for them.
 """
-CALLER = "kingbus.caller"
+CALLER_SCOPE_KEY = "kingbus.caller"
 """The key in a request's ASGI scope that holds the authenticated `Caller`."""
-SECURED = "kingbus.secured"
+TLS_DETAILS_SCOPE_KEY = "kingbus.secured"
 """The key in a request's ASGI scope that holds the client's TLS details, as a
 `requirement.Secured`.
 """
-CERTIFICATE_FAULT = "kingbus.certificate_fault"
+CERTIFICATE_FAULT_SCOPE_KEY = "kingbus.certificate_fault"
 """The key in a request's ASGI scope for a function that returns why the client's TLS certificate is
 no longer valid, or an empty string while it is valid.
 """
-RECHECK = "kingbus.recheck"
+AUTH_RECHECK_SCOPE_KEY = "kingbus.recheck"
 """The key in a request's ASGI scope for a function that checks the sender's credentials again
 during a long reply, and raises an AdminError if they are no longer accepted.
 """
 # Only these HTTP methods become labels in metrics, because clients may send any text as the method.
-_METHODS = READING | {"POST", "PUT", "DELETE", "PATCH"}
+_KNOWN_HTTP_METHODS = READ_ONLY_HTTP_METHODS | {"POST", "PUT", "DELETE", "PATCH"}
 
 Message = MutableMapping[str, Any]
-Scope = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
-App = Callable[[Scope, Receive, Send], Awaitable[None]]
+AsgiScope = MutableMapping[str, Any]
+AsgiReceive = Callable[[], Awaitable[Message]]
+AsgiSend = Callable[[Message], Awaitable[None]]
+AsgiApp = Callable[[AsgiScope, AsgiReceive, AsgiSend], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class AccessSettings:
     """The access settings of the admin API: its tokens, and the accepted `Host` names (None for
     any).
     """
@@ -98,11 +115,13 @@ class Access:
     """
 
     @property
-    def needs_nobody(self) -> bool:
+    def allows_anonymous(self) -> bool:
         """Whether this node's own configuration requires neither token nor account."""
         return self.token is None if self.is_open is None else self.is_open
 
-    def browser_refusal(self, headers: dict[bytes, bytes], *, is_front_page: bool = False) -> str:
+    def browser_refusal_reason(
+        self, headers: dict[bytes, bytes], *, is_front_page: bool = False
+    ) -> str:
         """Return why a request from a web page is refused, or an empty string if it is allowed.
 
         Anybody may link to the front page, because it contains no data and loading it has no
@@ -112,7 +131,7 @@ class Access:
         is_link = is_front_page and headers.get(b"sec-fetch-mode", b"navigate") == b"navigate"
         if not is_link and _is_for_other_origin(headers, host):
             return "requests from pages of other origins are refused"
-        if self.hosts is not None and not _is_host(host, self.hosts):
+        if self.hosts is not None and not _is_allowed_host_header(host, self.hosts):
             return "this host name is not the admin API's; use its address"
         return ""
 
@@ -132,7 +151,7 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
     do. The Referer header is the fallback.
     """
     origin = headers.get(b"origin")
-    if origin is not None and _host_in(origin) != host.lower():
+    if origin is not None and _host_of_url(origin) != host.lower():
         return True
     site = headers.get(b"sec-fetch-site")
     if site is not None:
@@ -140,7 +159,7 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
         # `same-site` is not enough, because it includes other ports of this host.
         return site.lower() not in {b"same-origin", b"none"}
     referer = headers.get(b"referer")
-    return referer is not None and _host_in(referer) != host.lower()
+    return referer is not None and _host_of_url(referer) != host.lower()
 
 
 def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
@@ -157,11 +176,13 @@ def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
     return agent.startswith(b"Mozilla/") and b"PowerShell/" not in agent
 
 
-def _check_link(rule: Rule | None, query: bytes, headers: dict[bytes, bytes]) -> None:
+def _reject_dialing_browser_link(
+    rule: AccessRule | None, query: bytes, headers: dict[bytes, bytes]
+) -> None:
     """Refuse a browser's GET request that names a server to connect to, because anybody can craft a
     link.
     """
-    if rule is None or rule.method not in READING or not _may_follow_link(headers):
+    if rule is None or rule.method not in READ_ONLY_HTTP_METHODS or not _may_follow_link(headers):
         return
     if parse_qs(query.decode("latin-1")).keys() & set(rule.dials or ()):
         raise ForbiddenError(
@@ -170,7 +191,7 @@ def _check_link(rule: Rule | None, query: bytes, headers: dict[bytes, bytes]) ->
         )
 
 
-def _host_in(url: bytes) -> str:
+def _host_of_url(url: bytes) -> str:
     return url.decode("latin-1").partition("://")[2].partition("/")[0].lower()
 
 
@@ -178,7 +199,7 @@ def _matches_token(given: bytes, token: Secret) -> bool:
     return secrets.compare_digest(given.strip(), token.reveal().encode())
 
 
-def _is_host(header: str, allowed: frozenset[str]) -> bool:
+def _is_allowed_host_header(header: str, allowed: frozenset[str]) -> bool:
     """Return whether the Host header is allowed: a known name, or an IP address, which DNS cannot
     redirect.
     """
@@ -196,32 +217,32 @@ def _is_host(header: str, allowed: frozenset[str]) -> bool:
     return True
 
 
-class Guard:
+class AccessMiddleware:
     """The outermost ASGI layer. It checks access and body limits, and turns unexpected errors into
     JSON.
     """
 
     def __init__(
         self,
-        app: App,
-        access: Access,
+        app: AsgiApp,
+        access: AccessSettings,
         *,
-        rules: Rules | None = None,
+        rules: AccessRuleTable | None = None,
         logins: Logins | None = None,
         audit: Audit | None = None,
     ) -> None:
         self._app = app
         self._access = access
-        self._rules = rules or Rules(())
-        self._callers = Callers(access, logins)
+        self._rules = rules or AccessRuleTable(())
+        self._callers = CallerAuthenticator(access, logins)
         self._audit = audit
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
         started = False
-        method = scope["method"] if scope["method"] in _METHODS else "other"
+        method = scope["method"] if scope["method"] in _KNOWN_HTTP_METHODS else "other"
 
         async def note_start(message: Message) -> None:
             nonlocal started
@@ -235,46 +256,53 @@ class Guard:
         try:
             await self._check_and_serve(scope, receive, note_start)
         except AdminError as refusal:
-            await _answer(
+            await _send_json_error(
                 note_start,
                 refusal.status,
                 str(refusal),
                 hint=refusal.hint,
-                is_script=_is_script(scope),
+                is_script=_is_browser_script_request(scope),
             )
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("request failed", method=scope["method"], path=scope["path"])
             if not started:
-                await _answer(note_start, 500, "internal error; see the log")
+                await _send_json_error(note_start, 500, "internal error; see the log")
 
-    async def _check_and_serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _check_and_serve(
+        self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend
+    ) -> None:
         headers = {bytes(name).lower(): bytes(value) for name, value in scope["headers"]}
-        asked = _as_get(scope)
+        asked = _rewrite_probe_method_to_get(scope)
         is_front_page = (asked["method"], asked["path"]) == ("GET", "/")
-        reason = self._access.browser_refusal(headers, is_front_page=is_front_page)
-        if reason and route_path(scope["path"]) not in HEALTH_PATHS:
+        reason = self._access.browser_refusal_reason(headers, is_front_page=is_front_page)
+        if reason and route_template_for_path(scope["path"]) not in HEALTH_PATHS:
             raise ForbiddenError(reason)
         rule = self._rules.find(asked["method"], asked["path"])
         is_open = rule is not None and rule.role is Role.NONE
-        caller = STRANGER
+        caller = ANONYMOUS_CALLER
         if not is_open:
             caller = await self._callers.identify(
-                headers, host=_host_of(scope), client=scope.get(SECURED, PLAIN), rule=rule
+                headers,
+                host=_client_host(scope),
+                client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
+                rule=rule,
             )
         body = await _read_body(receive, headers)
         if body is None:
             return
         note, details = None, ""
         if rule is not None and rule.is_audited:
-            fields = user_fields(scope["path"])
-            details = details_of(rule, asked["query_string"], body, fields)
-            users = users_in(body, fields)
-            note = partial(self._note, who=caller.name, scope=scope, details=details, users=users)
+            fields = user_name_fields_for_path(scope["path"])
+            details = format_audit_details(rule, asked["query_string"], body, fields)
+            users = user_names_in_body(body, fields)
+            note = partial(
+                self._write_audit_line, who=caller.name, scope=scope, details=details, users=users
+            )
         try:
             if not is_open:
                 _check_rights(caller, scope, rule, body)
-            _check_link(rule, asked["query_string"], headers)
-            _check_body(body)
+            _reject_dialing_browser_link(rule, asked["query_string"], headers)
+            _check_body_is_portable_json(body)
         except AdminError as refusal:
             if note is not None:
                 await note(refusal=str(refusal))
@@ -288,45 +316,53 @@ class Guard:
             given = True
             return {"type": "http.request", "body": body, "more_body": False}
 
-        recheck = partial(self._recheck, scope, headers, rule, body)
+        recheck = partial(self._recheck_credentials, scope, headers, rule, body)
 
-        async def perform(reply: Send) -> None:
-            with marked(anonymous=caller is ANYONE):
+        async def perform(reply: AsgiSend) -> None:
+            with mark_request_anonymous(anonymous=caller is CALLER_WITHOUT_AUTH):
                 await self._app(
-                    {**_as_json(asked), CALLER: caller, RECHECK: recheck}, replay, reply
+                    {
+                        **_force_json_content_type(asked),
+                        CALLER_SCOPE_KEY: caller,
+                        AUTH_RECHECK_SCOPE_KEY: recheck,
+                    },
+                    replay,
+                    reply,
                 )
 
         if rule is None or note is None:
             await perform(send)
             return
         action = f"{scope['method']} {scope['path']}"
-        if self._audit and self._audit.is_routine(who=caller.name, action=action, details=details):
+        if self._audit and self._audit.is_routine_guard_request(
+            who=caller.name, action=action, details=details
+        ):
             # Keep a guard's routine request out of the replicated audit log. The line is still
             # written to the node's own log.
             note = partial(note, replicate=False)
         for message in await _perform_with_audit(rule, perform, note):
             await send(message)
 
-    async def _recheck(
-        self, scope: Scope, headers: dict[bytes, bytes], rule: Rule | None, body: bytes
+    async def _recheck_credentials(
+        self, scope: AsgiScope, headers: dict[bytes, bytes], rule: AccessRule | None, body: bytes
     ) -> None:
         """Check a request's credentials again during a long reply, against this node's current
         accounts.
         """
-        if fault := scope.get(CERTIFICATE_FAULT, str)():
+        if fault := scope.get(CERTIFICATE_FAULT_SCOPE_KEY, str)():
             raise ForbiddenError(fault)
-        caller = await self._callers.identify_locally(
+        caller = await self._callers.identify_from_local_accounts(
             headers.get(b"authorization", b""),
-            host=_host_of(scope),
-            client=scope.get(SECURED, PLAIN),
+            host=_client_host(scope),
+            client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
         )
         _check_rights(caller, scope, rule, body)
 
-    async def _note(
+    async def _write_audit_line(
         self,
         *,
         who: str,
-        scope: Scope,
+        scope: AsgiScope,
         details: str,
         users: Iterable[str],
         refusal: str,
@@ -337,16 +373,18 @@ class Guard:
             action = f"{scope['method']} {scope['path']}"
             await self._audit.note(
                 who=who,
-                address=_host_of(scope),
+                address=_client_host(scope),
                 action=action,
                 details=details,
-                refusal=masked_in(refusal, users),
+                refusal=mask_passwords_in_text(refusal, users),
                 **how,
             )
 
 
 async def _perform_with_audit(
-    rule: Rule, perform: Callable[[Send], Awaitable[None]], note: Callable[..., Awaitable[None]]
+    rule: AccessRule,
+    perform: Callable[[AsgiSend], Awaitable[None]],
+    note: Callable[..., Awaitable[None]],
 ) -> list[Message]:
     """Perform a request and add it to the audit log. The reply is buffered and returned
     afterwards.
@@ -355,7 +393,11 @@ async def _perform_with_audit(
         # Audit the request before it runs, because a server that has received the password can
         # still make the request fail or hang.
         note = partial(note, is_limited=False)
-        await (note(refusal=DIALING, replicate=False) if rule.changes else note(refusal=""))
+        await (
+            note(refusal=CONNECTING_CHANGE_STARTED, replicate=False)
+            if rule.changes
+            else note(refusal="")
+        )
     held: list[Message] = []
 
     async def hold(message: Message) -> None:
@@ -366,17 +408,17 @@ async def _perform_with_audit(
     except Exception as error:
         await note(refusal=f"internal error: {type(error).__name__}")
         raise
-    if (refusal := _refusal_in(held)) or rule.changes:
+    if (refusal := _error_message_in_reply(held)) or rule.changes:
         await note(refusal=refusal)
     return held
 
 
-def _host_of(scope: Scope) -> str:
+def _client_host(scope: AsgiScope) -> str:
     """Return the client's host address."""
     return str((scope.get("client") or ("",))[0])
 
 
-def _refusal_in(reply: Iterable[Message]) -> str:
+def _error_message_in_reply(reply: Iterable[Message]) -> str:
     """Return the error message in a buffered reply, or an empty string if the reply is a
     success.
     """
@@ -389,7 +431,7 @@ def _refusal_in(reply: Iterable[Message]) -> str:
         return f"status {start['status']}"
 
 
-def _check_rights(caller: Caller, scope: Scope, rule: Rule | None, body: bytes) -> None:
+def _check_rights(caller: Caller, scope: AsgiScope, rule: AccessRule | None, body: bytes) -> None:
     _check_role(caller, scope["method"], rule)
     if caller.is_filtered and not (rule is not None and rule.of_no_table):
         raise ForbiddenError(
@@ -397,23 +439,23 @@ def _check_rights(caller: Caller, scope: Scope, rule: Rule | None, body: bytes) 
             hint="use an account without --tables",
         )
     if caller.channel and rule is not None:
-        _check_channel(caller, rule, scope["query_string"], body)
+        _check_caller_channel(caller, rule, scope["query_string"], body)
 
 
-def _check_body(body: bytes) -> None:
+def _check_body_is_portable_json(body: bytes) -> None:
     if body and (fault := fault_of_body(body)):
         raise BadRequestError(fault)
 
 
-def _check_role(caller: Caller, method: str, rule: Rule | None) -> None:
-    if caller is READ_TOKEN and method not in READING:
+def _check_role(caller: Caller, method: str, rule: AccessRule | None) -> None:
+    if caller is READ_TOKEN and method not in READ_ONLY_HTTP_METHODS:
         raise ForbiddenError("this token may only read")
     needed = Role.READ if rule is None else rule.role
     if caller.role < needed:
         raise ForbiddenError(f"{caller.name} has the role {caller.role}, but this needs {needed}")
 
 
-def _check_channel(caller: Caller, rule: Rule, query: bytes, body: bytes) -> None:
+def _check_caller_channel(caller: Caller, rule: AccessRule, query: bytes, body: bytes) -> None:
     """Check that a request concerns only the caller's channel."""
     named: Iterable[object] = ()
     match rule.channel:
@@ -438,15 +480,18 @@ def _check_channel(caller: Caller, rule: Rule, query: bytes, body: bytes) -> Non
         )
 
 
-def _as_get(scope: Scope) -> Scope:
+def _rewrite_probe_method_to_get(scope: AsgiScope) -> AsgiScope:
     """Treat HEAD as GET. On the public paths also treat OPTIONS as GET, because HAProxy checks with
     OPTIONS.
     """
-    is_probe = scope["method"] == "OPTIONS" and route_path(scope["path"]) in OPEN_PATHS
+    is_probe = (
+        scope["method"] == "OPTIONS"
+        and route_template_for_path(scope["path"]) in PATHS_WITHOUT_AUTH
+    )
     return {**scope, "method": "GET"} if is_probe or scope["method"] == "HEAD" else scope
 
 
-def _as_json(scope: Scope) -> Scope:
+def _force_json_content_type(scope: AsgiScope) -> AsgiScope:
     """Set the request's content type to JSON, because `curl -d` labels its body as a form.
 
     The content type is not needed as protection against browsers, because requests from other
@@ -456,24 +501,24 @@ def _as_json(scope: Scope) -> Scope:
     return {**scope, "headers": [*others, (b"content-type", b"application/json")]}
 
 
-async def _read_body(receive: Receive, headers: dict[bytes, bytes]) -> bytes | None:
+async def _read_body(receive: AsgiReceive, headers: dict[bytes, bytes]) -> bytes | None:
     """Read the whole body, or return None if the client has disconnected."""
     length = headers.get(b"content-length", b"0")
     if length.isdigit():
-        _check_size(int(length))
+        _check_body_size(int(length))
     try:
         with trio.fail_after(BODY_SECONDS_MAX):
-            return await _body(receive)
+            return await _receive_body_chunks(receive)
     except trio.TooSlowError:
         raise BadRequestError(f"the body did not arrive within {BODY_SECONDS_MAX:.0f} s") from None
 
 
-def _check_size(size: int) -> None:
+def _check_body_size(size: int) -> None:
     if size > BODY_BYTES_MAX:
         raise TooLargeError(f"the body is larger than {BODY_BYTES_MAX} bytes")
 
 
-async def _body(receive: Receive) -> bytes | None:
+async def _receive_body_chunks(receive: AsgiReceive) -> bytes | None:
     chunks: list[bytes] = []
     size = 0
     while True:
@@ -482,13 +527,13 @@ async def _body(receive: Receive) -> bytes | None:
             return None
         chunk = message.get("body", b"")
         size += len(chunk)
-        _check_size(size)
+        _check_body_size(size)
         chunks.append(chunk)
         if not message.get("more_body", False):
             return b"".join(chunks)
 
 
-def _is_script(scope: Scope) -> bool:
+def _is_browser_script_request(scope: AsgiScope) -> bool:
     """Return whether a script on a page sent the request, as opposed to a person navigating the
     browser.
     """
@@ -496,8 +541,8 @@ def _is_script(scope: Scope) -> bool:
     return mode not in {b"", b"navigate"}
 
 
-async def _answer(
-    send: Send, status: int, message: str, *, hint: str = "", is_script: bool = False
+async def _send_json_error(
+    send: AsgiSend, status: int, message: str, *, hint: str = "", is_script: bool = False
 ) -> None:
     reply = {"message": message, "hint": hint} if hint else {"message": message}
     body = json.dumps(reply).encode()

@@ -11,21 +11,23 @@ from kingbus.admin.api.portable_json import portable
 
 def success(data: object) -> JSONResponse:
     try:
-        return JSONResponse({"message": "success", "data": _plain(data)})
+        return JSONResponse({"message": "success", "data": _models_to_plain_data(data)})
     # Replace a value that JSON cannot encode, such as a path that is not UTF-8, so that the rest of
     # the reply is still sent.
     except ValueError:
-        return JSONResponse({"message": "success", "data": portable(_plain(data, "python"))})
+        return JSONResponse(
+            {"message": "success", "data": portable(_models_to_plain_data(data, "python"))}
+        )
 
 
-async def large_success(data: object) -> JSONResponse:
+async def threaded_success_response(data: object) -> JSONResponse:
     """Build a successful reply like `success`, but encode it in a thread because the data may be
     large.
     """
     return await trio.to_thread.run_sync(success, data)
 
 
-async def list_success(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
+async def list_success_response(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
     """Build a successful reply from a list that may be long, encoding each batch in a thread."""
     written = [await trio.to_thread.run_sync(_encode_items, piece) async for piece in pieces]
     data = b",".join(written)
@@ -37,9 +39,9 @@ def _encode_items(piece: Sequence[BaseModel]) -> bytes:
     return b",".join(each.model_dump_json(by_alias=True).encode() for each in piece)
 
 
-def _plain(data: object, mode: str = "json") -> object:
+def _models_to_plain_data(data: object, mode: str = "json") -> object:
     if isinstance(data, BaseModel):
         return data.model_dump(mode=mode, by_alias=True)
     if isinstance(data, list):
-        return [_plain(each, mode) for each in data]
+        return [_models_to_plain_data(each, mode) for each in data]
     return data

@@ -9,38 +9,41 @@ import html
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-STYLE: Final = (
+API_PAGE_STYLE_HTML: Final = (
     "<style>body{font:15px sans-serif;margin:2em}td,th{text-align:left;vertical-align:top;"
     "padding:.3em 1em .3em 0}code{white-space:nowrap}</style>"
 )
 
 
-def api_page(description: Mapping[str, Any]) -> str:
+def render_api_page(description: Mapping[str, Any]) -> str:
     """Render an OpenAPI description as HTML."""
     info = description["info"]
     title = html.escape(f"{info['title']} {info['version']}")
     rows = "".join(
         f"<tr><td><code>{html.escape(f'{method.upper()} {path}')}</code></td>"
         f"<td>{html.escape(operation.get('x-role', 'admin'))}</td>"
-        f"<td>{html.escape(_explanation(operation))}</td>"
-        f"<td>{html.escape(', '.join(_inputs(operation, description)))}</td></tr>"
+        f"<td>{html.escape(_operation_explanation(operation))}</td>"
+        f"<td>{html.escape(', '.join(_operation_input_names(operation, description)))}</td></tr>"
         for path, operations in description["paths"].items()
         for method, operation in operations.items()
     )
     return (
-        f"<!doctype html><html lang=en><meta charset=utf-8><title>{title}</title>{STYLE}"
+        "<!doctype html><html lang=en><meta "
+        f"charset=utf-8><title>{title}</title>{API_PAGE_STYLE_HTML}"
         f"<h1>{title}</h1><p>All of it: <a href=/openapi.json>/openapi.json</a></p>"
         "<table><tr><th>route<th>role<th>does<th>takes (* is required)</tr>"
         f"{rows}</table></html>"
     )
 
 
-def _explanation(operation: Mapping[str, Any]) -> str:
+def _operation_explanation(operation: Mapping[str, Any]) -> str:
     parts = (operation.get("summary", ""), operation.get("description", ""))
     return ". ".join(each.rstrip(".") for each in parts if each)
 
 
-def _inputs(operation: Mapping[str, Any], description: Mapping[str, Any]) -> Iterator[str]:
+def _operation_input_names(
+    operation: Mapping[str, Any], description: Mapping[str, Any]
+) -> Iterator[str]:
     """Yield an operation's query parameters and body fields, marking the required ones with `*`."""
     for each in operation.get("parameters", ()):
         yield f"?{each['name']}={'*' if each.get('required') else ''}"

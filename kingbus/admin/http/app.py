@@ -18,14 +18,22 @@ from kingbus.admin.api.errors import body_of, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.portable_json import portable
 from kingbus.admin.api.validation import sentence
-from kingbus.admin.common.operation import Raw, Route, operations_in
-from kingbus.admin.http.access import OPEN_PATHS, Access, App, Guard, Receive, Scope, Send
-from kingbus.admin.http.api_page import api_page
-from kingbus.admin.http.endpoints import describe, failure, serve
-from kingbus.admin.http.find_routes import Searches
-from kingbus.admin.http.page.routes import Page, file_routes
-from kingbus.admin.http.range_routes import Ranges
-from kingbus.admin.http.rules import Rules, route_path
+from kingbus.admin.common.operation import RawReply, Route, operations_of_objects
+from kingbus.admin.http.access import (
+    PATHS_WITHOUT_AUTH,
+    AccessMiddleware,
+    AccessSettings,
+    AsgiApp,
+    AsgiReceive,
+    AsgiScope,
+    AsgiSend,
+)
+from kingbus.admin.http.api_page import render_api_page
+from kingbus.admin.http.endpoints import add_route_for_openapi, add_route_for_serving, failure
+from kingbus.admin.http.find_routes import BinlogSearchRoutes
+from kingbus.admin.http.page.routes import StatusPage, static_file_routes
+from kingbus.admin.http.range_routes import BinlogRangeRoutes
+from kingbus.admin.http.rules import AccessRuleTable, route_template_for_path
 from kingbus.admin.service.operations import Operations
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
@@ -34,11 +42,11 @@ _log = get_logger("admin")
 
 # The authentication layer can return these HTTP statuses for every route, so they are added to each
 # route's OpenAPI description.
-_ACCESS_FAILURES: Final = {401: "no token, or a wrong one", 403: "not allowed"}
-_BODY_FAILURES: Final = {400: "malformed", 413: "the body is too large"}
+_AUTH_ERROR_DESCRIPTIONS: Final = {401: "no token, or a wrong one", 403: "not allowed"}
+_BODY_ERROR_DESCRIPTIONS: Final = {400: "malformed", 413: "the body is too large"}
 
 
-async def _default_exposition() -> bytes:
+async def _render_default_metrics() -> bytes:
     return metrics.exposition()
 
 
@@ -46,34 +54,41 @@ def create_app(
     operations: Operations,
     *,
     version: str,
-    access: Access | None = None,
-    exposition: Callable[[], Awaitable[bytes]] = _default_exposition,
-) -> App:
+    access: AccessSettings | None = None,
+    exposition: Callable[[], Awaitable[bytes]] = _render_default_metrics,
+) -> AsgiApp:
     """Build the ASGI application of the admin API. `exposition` returns the current metrics."""
-    page = Page(operations, version=version)
-    of_http = operations_in(_Metrics(exposition), Searches(operations), Ranges(operations), page)
-    routes = [each for each in (*operations, *of_http, *file_routes()) if isinstance(each, Route)]
-    return Guard(
-        _Router(routes, operations.forward, version=version),
-        access or Access(),
-        rules=Rules(routes),
+    page = StatusPage(operations, version=version)
+    of_http = operations_of_objects(
+        _MetricsRoute(exposition),
+        BinlogSearchRoutes(operations),
+        BinlogRangeRoutes(operations),
+        page,
+    )
+    routes = [
+        each for each in (*operations, *of_http, *static_file_routes()) if isinstance(each, Route)
+    ]
+    return AccessMiddleware(
+        _LazyPathRouter(routes, operations.forward, version=version),
+        access or AccessSettings(),
+        rules=AccessRuleTable(routes),
         logins=operations.logins,
         audit=operations.audit,
     )
 
 
-class _Metrics:
+class _MetricsRoute:
     TAG = "node"
 
     def __init__(self, exposition: Callable[[], Awaitable[bytes]]) -> None:
         self._exposition = exposition
 
     @Route("GET", "/metrics", role=Role.READ, summary="Prometheus metrics")
-    async def prometheus(self) -> Raw:
-        return Raw(content=await self._exposition(), media_type=metrics.CONTENT_TYPE)
+    async def prometheus(self) -> RawReply:
+        return RawReply(content=await self._exposition(), media_type=metrics.CONTENT_TYPE)
 
 
-class _Router:
+class _LazyPathRouter:
     """Gives each path its own FastAPI application, built at its first request.
 
     Building all routes takes more than 100 ms, which every start of a node would wait for.
@@ -87,31 +102,31 @@ class _Router:
         self._apps: dict[str, FastAPI] = {}
         self._description: dict[str, Any] | None = None
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         # Serve all unknown paths with one shared application, so that requests for invented paths
         # cannot make the cache grow.
-        path = route_path(scope.get("path", ""))
+        path = route_template_for_path(scope.get("path", ""))
         path = path if path in self._paths else ""
         if path not in self._apps:
-            self._apps[path] = self._build(path)
+            self._apps[path] = self._build_app_for_path(path)
         await self._apps[path](scope, receive, send)
 
-    def _build(self, path: str) -> FastAPI:
+    def _build_app_for_path(self, path: str) -> FastAPI:
         app = FastAPI(redirect_slashes=False, openapi_url=None)
-        _map_errors(app)
+        _install_error_handlers(app)
         for route in self._routes:
             if route.path == path:
-                serve(app, route, self._forward)
+                add_route_for_serving(app, route, self._forward)
         if not path:
             app.add_route("/openapi.json", self._openapi_reply)
-            app.add_api_route("/docs", self._docs)
+            app.add_api_route("/docs", self._serve_docs_page)
         return app
 
     async def _openapi_reply(self, _request: Request) -> Response:
         return JSONResponse(self.openapi())
 
-    async def _docs(self) -> HTMLResponse:
-        return HTMLResponse(api_page(self.openapi()))
+    async def _serve_docs_page(self) -> HTMLResponse:
+        return HTMLResponse(render_api_page(self.openapi()))
 
     def openapi(self) -> dict[str, Any]:
         """Return the content of `/openapi.json`, which is built on first use."""
@@ -120,12 +135,12 @@ class _Router:
             app = FastAPI(title="kingbus admin API", version=self._version, description=about)
             for route in self._routes:
                 if route.summary:
-                    describe(app, route, self._forward)
-            self._description = _with_real_statuses(app.openapi())
+                    add_route_for_openapi(app, route, self._forward)
+            self._description = _fix_openapi_error_statuses(app.openapi())
         return self._description
 
 
-def _with_real_statuses(description: dict[str, Any]) -> dict[str, Any]:
+def _fix_openapi_error_statuses(description: dict[str, Any]) -> dict[str, Any]:
     """Correct the error statuses in the OpenAPI description.
 
     FastAPI lists 422 for every route with an input, but this API returns 400 in its own format.
@@ -133,10 +148,10 @@ def _with_real_statuses(description: dict[str, Any]) -> dict[str, Any]:
     for path, operations in description["paths"].items():
         for operation in operations.values():
             responses = operation["responses"]
-            common = dict(_ACCESS_FAILURES)
+            common = dict(_AUTH_ERROR_DESCRIPTIONS)
             if responses.pop("422", None) is not None or "requestBody" in operation:
-                common |= _BODY_FAILURES
-            if path in OPEN_PATHS:
+                common |= _BODY_ERROR_DESCRIPTIONS
+            if path in PATHS_WITHOUT_AUTH:
                 common.pop(401)
             for status, text in common.items():
                 responses.setdefault(str(status), failure(text))
@@ -146,7 +161,7 @@ def _with_real_statuses(description: dict[str, Any]) -> dict[str, Any]:
     return description
 
 
-def _map_errors(app: FastAPI) -> None:
+def _install_error_handlers(app: FastAPI) -> None:
     async def refused(_request: Request, error: Exception) -> Response:
         assert isinstance(error, KingbusError)
         status = status_of(error)

@@ -10,13 +10,13 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.accounts.roles import ANYONE, Caller, Role
-from kingbus.accounts.token_verifiers import TokenCheck
+from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, Caller, Role
+from kingbus.accounts.token_verifiers import TokenAuthenticator
 from kingbus.accounts.users import FailedLogins
 from kingbus.admin.api.errors import UnauthorizedError
 from kingbus.admin.common.catch_up import LaggingError
-from kingbus.admin.http.rules import Rule
-from kingbus.admin.service.anonymity import OF_CLUSTER_HINT
+from kingbus.admin.http.rules import AccessRule
+from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Authentication
@@ -39,7 +39,7 @@ class Logins(Protocol):
 
     @property
     def catch_up(self) -> Callable[[], Awaitable[None]]: ...
-    async def require_recent(self) -> None: ...
+    async def require_recent_accounts(self) -> None: ...
     def knows(self, name: str) -> bool: ...
     async def check(
         self, name: str, password: str, *, host: str, client: ConnectionTls
@@ -48,7 +48,7 @@ class Logins(Protocol):
     def have_administrator(self) -> bool: ...
 
 
-class Requirements(Protocol):
+class AuthRequirements(Protocol):
     """The credentials that this node requires; implemented by `access.Access`."""
 
     @property
@@ -56,21 +56,26 @@ class Requirements(Protocol):
     @property
     def of_cluster(self) -> Callable[[], Awaitable[Authentication]] | None: ...
     @property
-    def needs_nobody(self) -> bool: ...
+    def allows_anonymous(self) -> bool: ...
     def holder(self, token: bytes) -> Caller | None: ...
 
 
-class Callers:
+class CallerAuthenticator:
     """Authenticates the senders of admin API requests by token, password or client certificate."""
 
-    def __init__(self, access: Requirements, logins: Logins | None) -> None:
+    def __init__(self, access: AuthRequirements, logins: Logins | None) -> None:
         self._access = access
         self._logins = logins
         self._failed = FailedLogins()
-        self._tokens = TokenCheck()
+        self._tokens = TokenAuthenticator()
 
     async def identify(
-        self, headers: Mapping[bytes, bytes], *, host: str, client: ConnectionTls, rule: Rule | None
+        self,
+        headers: Mapping[bytes, bytes],
+        *,
+        host: str,
+        client: ConnectionTls,
+        rule: AccessRule | None,
     ) -> Caller:
         """Authenticate the sender of a request that comes from `host` for the route that `rule`
         describes.
@@ -79,7 +84,7 @@ class Callers:
         accounts.
         """
         authorization = headers.get(b"authorization", b"")
-        caller = await self.identify_locally(authorization, host=host, client=client)
+        caller = await self.identify_from_local_accounts(authorization, host=host, client=client)
         is_for_all = rule is None or not (rule.changes or rule.role >= Role.REPLICATION)
         if not caller.account or is_for_all:
             return caller
@@ -90,9 +95,9 @@ class Callers:
             # If the cluster has lost its majority, accounts that could read before may still read.
             if rule is None or rule.changes or isinstance(error, LaggingError):
                 raise
-        return await self.identify_locally(authorization, host=host, client=client)
+        return await self.identify_from_local_accounts(authorization, host=host, client=client)
 
-    async def identify_locally(
+    async def identify_from_local_accounts(
         self, authorization: bytes, *, host: str, client: ConnectionTls
     ) -> Caller:
         """Authenticate the sender of a request with the accounts that this node currently knows,
@@ -104,17 +109,17 @@ class Callers:
         scheme, _, given = authorization.partition(b" ")
         scheme, given = scheme.lower(), given.strip()
         if self._logins is not None and not given and client.name:
-            await self._logins.require_recent()
+            await self._logins.require_recent_accounts()
             certified = self._logins.certified(client, host=host)
             if certified is not None:
                 return certified
         inherited = await self._cluster_authentication()
-        is_open = self._access.needs_nobody and not inherited.required
-        name, password = _name_and_password(scheme, given)
+        is_open = self._access.allows_anonymous and not inherited.required
+        name, password = _parse_name_and_password(scheme, given)
         is_account = name and self._logins and (not is_open or self._logins.knows(name))
         caller = self._access.holder(given) if scheme == b"bearer" else None
         if caller is None and self._logins is not None and is_account:
-            await self._logins.require_recent()
+            await self._logins.require_recent_accounts()
             caller = await self._logins.check(name, password, host=host, client=client)
         if caller is None and scheme == b"bearer" and given:
             caller = await self._tokens.holder(given, inherited.tokens)
@@ -122,14 +127,14 @@ class Callers:
             await trio.sleep(self._failed.succeeded(host))
             return caller
         if is_open and not is_account:
-            return ANYONE
+            return CALLER_WITHOUT_AUTH
         if is_account or (scheme == b"bearer" and given):
             shown_name = name[:_NAME_CHARACTERS_MAX] if is_account else "(token)"
             _log.warning("a login was refused", user=shown_name, host=host)
             await trio.sleep(self._failed.failed(host))
         if is_account:
             raise UnauthorizedError("the name or the password is wrong")
-        hint = OF_CLUSTER_HINT if inherited.required else ""
+        hint = CLUSTER_NEEDS_AUTH_HINT if inherited.required else ""
         has_token = self._access.token is not None or inherited.tokens
         if not has_token and self._logins and not self._logins.have_administrator():
             hint = _NO_ADMINISTRATOR_HINT
@@ -141,12 +146,12 @@ class Callers:
         """Return the cluster's authentication settings, or empty settings if this node has an
         `auth` section.
         """
-        if self._access.of_cluster is None or not self._access.needs_nobody:
+        if self._access.of_cluster is None or not self._access.allows_anonymous:
             return Authentication()
         return await self._access.of_cluster()
 
 
-def _name_and_password(scheme: bytes, given: bytes) -> tuple[str, str]:
+def _parse_name_and_password(scheme: bytes, given: bytes) -> tuple[str, str]:
     """Extract name and password from `Basic` or `Bearer NAME:PASSWORD`, or return two empty
     strings.
     """

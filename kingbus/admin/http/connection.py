@@ -16,8 +16,14 @@ from urllib.parse import unquote, urlsplit
 import h11
 import trio
 
-from kingbus.admin.http.access import CERTIFICATE_FAULT, SECURED, App, Message, Scope
-from kingbus.admin.http.tls import SecureStream, secured_by
+from kingbus.admin.http.access import (
+    CERTIFICATE_FAULT_SCOPE_KEY,
+    TLS_DETAILS_SCOPE_KEY,
+    AsgiApp,
+    AsgiScope,
+    Message,
+)
+from kingbus.admin.http.tls import SecureStream, connection_tls_details
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import Slot, part
 from kingbus.security.revocations import Revocations
@@ -25,17 +31,17 @@ from kingbus.security.revocations import Revocations
 _log = get_logger("http")
 
 HEADER_BYTES_MAX = 64 << 10
-FIRST_SECONDS_MAX = 30.0
+FIRST_REQUEST_SECONDS_MAX = 30.0
 """The timeout for the headers of the first request. It is long because browsers and load balancers
 connect in advance.
 """
-IDLE_SECONDS_MAX = 75.0
+KEEP_ALIVE_IDLE_SECONDS_MAX = 75.0
 """How long a connection may be idle between two requests."""
 SEND_SECONDS_MAX = 60.0
 """The timeout for sending one part of an HTTP reply to the client."""
 CLOSE_SECONDS_MAX = 2.0
 """The timeout for closing TLS and the connection."""
-PIECE_BYTES = 64 << 10
+SOCKET_IO_CHUNK_BYTES = 64 << 10
 
 
 class _ClientGoneError(Exception):
@@ -52,7 +58,7 @@ class HttpConnection:
 
     def __init__(
         self,
-        app: App,
+        app: AsgiApp,
         stream: trio.SocketStream,
         slot: Slot,
         *,
@@ -69,7 +75,7 @@ class HttpConnection:
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEADER_BYTES_MAX)
         self._client = _host_and_port(stream.socket.getpeername())
         self._server = _host_and_port(stream.socket.getsockname())
-        self._secured = secured_by(secure)
+        self._secured = connection_tls_details(secure)
         self._revoked = revoked
         self._is_head = False
         self._failure: Exception | None = None
@@ -80,14 +86,14 @@ class HttpConnection:
         """Serve this connection's HTTP requests one after another, until the client leaves or the
         server stops. The caller closes the socket.
         """
-        seconds = FIRST_SECONDS_MAX
+        seconds = FIRST_REQUEST_SECONDS_MAX
         try:
-            while (request := await self._next_request(seconds)) is not None:
-                await self._serve(request)
+            while (request := await self._wait_for_next_request(seconds)) is not None:
+                await self._serve_request(request)
                 if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
                     break
                 self._http.start_next_cycle()
-                seconds = IDLE_SECONDS_MAX
+                seconds = KEEP_ALIVE_IDLE_SECONDS_MAX
         except h11.RemoteProtocolError as error:
             with contextlib.suppress(_ClientGoneError):
                 await self._refuse(error.error_status_hint, f"malformed request: {error}"[:200])
@@ -97,12 +103,12 @@ class HttpConnection:
             with trio.move_on_after(CLOSE_SECONDS_MAX):
                 await self._part()
 
-    def hang_up(self) -> None:
+    def close_if_idle(self) -> None:
         """Close the connection unless a request is in progress."""
         if self._idle is not None:
             self._idle.cancel()
 
-    async def _next_request(self, seconds: float) -> h11.Request | None:
+    async def _wait_for_next_request(self, seconds: float) -> h11.Request | None:
         """Wait for the next request, and return None if none arrives within `seconds`."""
         if self._is_stopping():
             return None
@@ -119,14 +125,16 @@ class HttpConnection:
     async def _event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             if self._http.they_are_waiting_for_100_continue:
-                await self._send(h11.InformationalResponse(status_code=100, headers=[]))
+                await self._send_http_event(h11.InformationalResponse(status_code=100, headers=[]))
             try:
-                self._http.receive_data(bytes(await self._stream.receive_some(PIECE_BYTES)))
+                self._http.receive_data(
+                    bytes(await self._stream.receive_some(SOCKET_IO_CHUNK_BYTES))
+                )
             except trio.BrokenResourceError:
                 raise _ClientGoneError from None
         return event
 
-    async def _send(self, event: h11.Event) -> None:
+    async def _send_http_event(self, event: h11.Event) -> None:
         data = memoryview(self._http.send(event) or b"")
         while data:
             self._slot.mark_idle()
@@ -142,22 +150,22 @@ class HttpConnection:
         """Send the beginning of `data`, and return the number of bytes sent. A socket without TLS
         is given all the data at once, which saves system calls.
         """
-        if len(data) > PIECE_BYTES and isinstance(self._stream, trio.SocketStream):
+        if len(data) > SOCKET_IO_CHUNK_BYTES and isinstance(self._stream, trio.SocketStream):
             try:
                 return await self._stream.socket.send(data)
             except OSError as error:
                 raise trio.BrokenResourceError from error
-        await self._stream.send_all(data[:PIECE_BYTES])
-        return min(len(data), PIECE_BYTES)
+        await self._stream.send_all(data[:SOCKET_IO_CHUNK_BYTES])
+        return min(len(data), SOCKET_IO_CHUNK_BYTES)
 
     # The following methods serve a single request.
 
-    async def _serve(self, request: h11.Request) -> None:
+    async def _serve_request(self, request: h11.Request) -> None:
         self._is_head = request.method == b"HEAD"
         if request.http_version not in {b"1.0", b"1.1"}:
             await self._refuse(505, "only HTTP/1.1 is supported")
             return
-        if fault := self._certificate_fault():
+        if fault := self._client_certificate_error():
             await self._refuse(403, fault)
             return
         if any(
@@ -166,21 +174,21 @@ class HttpConnection:
             await self._refuse(403, "websockets are not supported")
             return
         try:
-            scope = self._scope(request)
+            scope = self._build_asgi_scope(request)
         except ValueError:
             await self._refuse(400, "malformed request: invalid target")
             return
         self._over = trio.Event()
         try:
-            await self._app(scope, self._receive, self._send_reply)
+            await self._app(scope, self._asgi_receive, self._asgi_send)
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("request failed", method=scope["method"], path=scope["path"])
         if self._failure is not None:
             raise self._failure
         await self._refuse(500, "internal error; see the log")
-        self._skip_body()
+        self._skip_unread_body()
 
-    def _certificate_fault(self) -> str:
+    def _client_certificate_error(self) -> str:
         """Return a message if the client's certificate was revoked or has expired, or else an empty
         string.
         """
@@ -191,7 +199,7 @@ class HttpConnection:
             return f"the certificate {client.subject} has expired"
         return ""
 
-    async def _receive(self) -> Message:
+    async def _asgi_receive(self) -> Message:
         """Implement ASGI's `receive`: deliver the body, then a disconnect once the client leaves or
         has its reply.
         """
@@ -221,7 +229,7 @@ class HttpConnection:
     async def _detect_disconnect(self) -> None:
         """Detect that the client disconnects while its reply is being produced."""
         try:
-            data = bytes(await self._stream.receive_some(PIECE_BYTES))
+            data = bytes(await self._stream.receive_some(SOCKET_IO_CHUNK_BYTES))
         except trio.BrokenResourceError:
             data = b""
         if data:
@@ -231,33 +239,35 @@ class HttpConnection:
             self._failure = self._failure or _ClientGoneError()
             self._over.set()
 
-    async def _send_reply(self, message: Message) -> None:
+    async def _asgi_send(self, message: Message) -> None:
         """Implement ASGI's `send`. Data for a client that has disconnected is dropped."""
         if self._failure is None:
             try:
-                await self._reply(message)
+                await self._write_asgi_message(message)
             except _ClientGoneError as error:
                 self._failure = error
         if self._failure is not None or self._http.our_state is not h11.SEND_BODY:
             self._over.set()
 
-    async def _reply(self, message: Message) -> None:
+    async def _write_asgi_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             headers = [*message.get("headers", ()), (b"date", formatdate(usegmt=True).encode())]
-            await self._send(h11.Response(status_code=message["status"], headers=headers))
+            await self._send_http_event(
+                h11.Response(status_code=message["status"], headers=headers)
+            )
             return
         if (body := message.get("body", b"")) and not self._is_head:
-            await self._send(h11.Data(data=body))
+            await self._send_http_event(h11.Data(data=body))
         if not message.get("more_body", False):
-            await self._send(h11.EndOfMessage())
+            await self._send_http_event(h11.EndOfMessage())
 
-    def _skip_body(self) -> None:
+    def _skip_unread_body(self) -> None:
         """Skip the unread part of a body; the next request begins after it."""
         while self._http.their_state is h11.SEND_BODY:
             if self._http.next_event() is h11.NEED_DATA:
                 return
 
-    def _scope(self, request: h11.Request) -> Scope:
+    def _build_asgi_scope(self, request: h11.Request) -> AsgiScope:
         target = request.target
         # Reduce an absolute URL, as proxies send it, to its path and query.
         if not target.startswith((b"/", b"*")):
@@ -278,8 +288,8 @@ class HttpConnection:
             "client": self._client,
             "server": self._server,
             "extensions": {},
-            SECURED: self._secured,
-            CERTIFICATE_FAULT: self._certificate_fault,
+            TLS_DETAILS_SCOPE_KEY: self._secured,
+            CERTIFICATE_FAULT_SCOPE_KEY: self._client_certificate_error,
         }
 
     async def _refuse(self, status: int, message: str) -> None:
@@ -292,8 +302,10 @@ class HttpConnection:
             (b"content-length", str(len(body)).encode()),
             (b"connection", b"close"),
         ]
-        await self._reply({"type": "http.response.start", "status": status, "headers": headers})
-        await self._reply({"type": "http.response.body", "body": body})
+        await self._write_asgi_message(
+            {"type": "http.response.start", "status": status, "headers": headers}
+        )
+        await self._write_asgi_message({"type": "http.response.body", "body": body})
 
 
 def _host_and_port(address: tuple[Any, ...]) -> tuple[str, int]:

@@ -13,13 +13,20 @@ from fastapi.responses import JSONResponse, Response
 from kingbus.accounts.roles import Role
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
-from kingbus.admin.common.operation import Call, LeaderRoute, Query, Raw, Route, invoke
-from kingbus.admin.failover.approvals import approving, servers_named_in
-from kingbus.admin.http.access import CALLER
-from kingbus.admin.http.answers import large_success, list_success, success
-from kingbus.admin.http.long_reply import while_client_waits
+from kingbus.admin.common.operation import (
+    Call,
+    LeaderRoute,
+    Query,
+    RawReply,
+    Route,
+    call_with_named_arguments,
+)
+from kingbus.admin.failover.approvals import approval_change_for_request, update_approvals_around
+from kingbus.admin.http.access import CALLER_SCOPE_KEY
+from kingbus.admin.http.answers import list_success_response, success, threaded_success_response
+from kingbus.admin.http.long_reply import run_until_client_disconnects
 
-_FAILURES: Final = {
+_ERROR_STATUS_DESCRIPTIONS: Final = {
     400: "malformed",
     404: "what is named does not exist",
     409: "the present state does not allow it",
@@ -29,24 +36,24 @@ _FAILURES: Final = {
 }
 
 
-def serve(app: FastAPI, route: Route, forward: Forward) -> None:
+def add_route_for_serving(app: FastAPI, route: Route, forward: Forward) -> None:
     """Register a route without its OpenAPI description, which is slow to build and not needed to
     answer.
     """
-    app.add_api_route(route.path, _endpoint(route, forward), methods=[route.method])
+    app.add_api_route(route.path, _make_fastapi_endpoint(route, forward), methods=[route.method])
 
 
-def describe(app: FastAPI, route: Route, forward: Forward) -> None:
+def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
     """Add a route with everything that `/openapi.json` says about it."""
     responses: dict[int | str, dict[str, Any]] = {
-        each: failure(_FAILURES[each]) for each in route.failures
+        each: failure(_ERROR_STATUS_DESCRIPTIONS[each]) for each in route.failures
     }
     for status, addition in route.responses.items():
         responses[status] = {**responses.get(status, {}), **addition}
-    response_class, model = _reply_of(route)
+    response_class, model = _response_class_and_model(route)
     app.add_api_route(
         route.path,
-        _endpoint(route, forward),
+        _make_fastapi_endpoint(route, forward),
         methods=[route.method],
         name=route.name or route.perform.__name__,
         tags=[route.tag],
@@ -55,7 +62,7 @@ def describe(app: FastAPI, route: Route, forward: Forward) -> None:
         response_class=response_class,
         response_model=model,
         responses=responses,
-        openapi_extra=_access_of(route),
+        openapi_extra=_openapi_access_extensions(route),
     )
 
 
@@ -69,20 +76,20 @@ def failure(text: str) -> dict[str, Any]:
     return {"description": text, "content": content}
 
 
-def _reply_of(route: Route) -> tuple[type[Response], Any]:
+def _response_class_and_model(route: Route) -> tuple[type[Response], Any]:
     """Return a route's response class, and the model of its reply if the reply is JSON."""
     data = route.reply or inspect.signature(route.replier).return_annotation
     if get_origin(data) is AsyncIterator:
         (part,) = get_args(data)
         data = list.__class_getitem__(get_args(part))
-    elif data is Raw:
+    elif data is RawReply:
         return Response, None
     elif get_origin(data) is None and issubclass(data, Response):
         return data, None
     return JSONResponse, Reply.__class_getitem__(data)
 
 
-def _access_of(route: Route) -> dict[str, Any]:
+def _openapi_access_extensions(route: Route) -> dict[str, Any]:
     extra: dict[str, Any] = {"x-role": str(route.role)}
     if route.changes_nothing:
         extra["x-changes-nothing"] = True
@@ -93,21 +100,21 @@ def _access_of(route: Route) -> dict[str, Any]:
     return extra
 
 
-def _endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Response]]:
+def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Response]]:
     async def respond(http: Request, arguments: dict[str, Any]) -> Response:
         call = Call(
-            caller=http.scope[CALLER],
+            caller=http.scope[CALLER_SCOPE_KEY],
             host=http.client.host if http.client is not None else None,
             action=f"{route.method} {route.path}",
             body=await http.body(),
         )
         request = arguments.pop("body", None)
         if isinstance(route, LeaderRoute):
-            data = await _through_leader(route, forward, request, call)
+            data = await _forward_route_to_leader(route, forward, request, call)
         else:
-            arguments |= {"request": _or_default(request, route), "call": call}
-            data = await invoke(route.perform, route.subject(""), **arguments)
-        return await _response(data, is_large=route.is_large)
+            arguments |= {"request": _request_or_empty_body(request, route), "call": call}
+            data = await call_with_named_arguments(route.perform, route.subject(""), **arguments)
+        return await _build_http_response(data, is_large=route.is_large)
 
     async def endpoint(http: Request, **arguments: Any) -> Response:
         if not route.ends_with_client:
@@ -120,48 +127,54 @@ def _endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Respons
             nonlocal response
             response = await respond(http, arguments)
 
-        await while_client_waits(http.receive, work)
+        await run_until_client_disconnects(http.receive, work)
         return response
 
-    endpoint.__signature__ = _signature(route)  # type: ignore[attr-defined]
+    endpoint.__signature__ = _build_endpoint_signature(route)  # type: ignore[attr-defined]
     return endpoint
 
 
-def _or_default(request: object, route: Route) -> object:
+def _request_or_empty_body(request: object, route: Route) -> object:
     """Return the request, or an empty request if an optional body is missing."""
     return route.body() if request is None and route.body is not None else request
 
 
-async def _through_leader(route: LeaderRoute, forward: Forward, request: Any, call: Call) -> Any:
+async def _forward_route_to_leader(
+    route: LeaderRoute, forward: Forward, request: Any, call: Call
+) -> Any:
     if route.prepare is not None:
-        request = _or_default(request, route)
-        request = await invoke(route.prepare, route.subject(""), request=request, call=call)
+        request = _request_or_empty_body(request, route)
+        request = await call_with_named_arguments(
+            route.prepare, route.subject(""), request=request, call=call
+        )
     # Forward only the fields that the client has set, because the leader treats an absent field
     # differently from its default value.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
     is_admin = call.caller.role is Role.ADMIN
-    async with approving(forward, servers_named_in(request), is_admin=is_admin):
+    async with update_approvals_around(
+        forward, approval_change_for_request(request), is_admin=is_admin
+    ):
         result = await forward(route.method, route.path, body)
     if route.reply_from is None:
         return result
-    return await invoke(
+    return await call_with_named_arguments(
         route.reply_from, route.subject(""), request=request, call=call, result=result
     )
 
 
-async def _response(data: Any, *, is_large: bool) -> Response:
+async def _build_http_response(data: Any, *, is_large: bool) -> Response:
     match data:
         case Response():
             return data
-        case Raw():
+        case RawReply():
             return Response(data.content, media_type=data.media_type, headers=data.headers)
         case AsyncIterator():
-            return await list_success(data)
+            return await list_success_response(data)
         case _:
-            return await large_success(data) if is_large else success(data)
+            return await threaded_success_response(data) if is_large else success(data)
 
 
-def _signature(route: Route) -> Signature:
+def _build_endpoint_signature(route: Route) -> Signature:
     """Build the signature from which FastAPI reads the body's model and the query parameters."""
     parameters = [Parameter("http", Parameter.KEYWORD_ONLY, annotation=Request)]
     if (model := route.body) is not None:

@@ -22,48 +22,48 @@ from kingbus.admin.common.operation import (
     Query,
     Route,
 )
-from kingbus.admin.http.access import Send
-from kingbus.admin.http.long_reply import LongReply
+from kingbus.admin.http.access import AsgiSend
+from kingbus.admin.http.long_reply import StreamedReply
 from kingbus.admin.service.operations import Operations
 from kingbus.archive.errors import ArchiveKeyError, StoreError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.relay.served_rows import Readable
-from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.limits import Code, limits_as_json, not_received
-from kingbus.search.question import FOUND_MAX, Question, answer
-from kingbus.search.whole_log import whole_log
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
+from kingbus.search.limits import SearchWarningCode, explain_receiver_lag, warnings_as_json
+from kingbus.search.question import SEARCH_RESULTS_MAX, SearchRequest, answer
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.gaps import purged_before_first_file
 
-SEARCHES_MAX: Final = 2
+CONCURRENT_SEARCHES_MAX: Final = 2
 """The most searches that one node runs at once. Each keeps a processor busy, and replicas have
 priority.
 """
-MEDIA_TYPE: Final = "application/x-ndjson"
+NDJSON_MEDIA_TYPE: Final = "application/x-ndjson"
 QUERY_CHARACTERS_MAX: Final = 32 << 10
-LEADER_SECONDS_MAX: Final = 2.0
+LEADER_WAIT_SECONDS_MAX: Final = 2.0
 """How long a binlog search waits for the leader to confirm that this node is up to date. The time
 is short, because a search also works without a leader.
 """
-ARCHIVE_SECONDS_MAX: Final = 10.0
+ARCHIVE_READ_SECONDS_MAX: Final = 10.0
 """The timeout for reading the changes to the archive's catalogue, or one chunk of an archived
 file.
 """
 
 _log = get_logger("admin")
-_Text = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]
-_TIME: Final = Query(max_length=100, description="UTC if it names no other zone")
-_Time = Annotated[str, _TIME]
+_SearchTextParameter = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]
+_TIME_QUERY_PARAMETER: Final = Query(max_length=100, description="UTC if it names no other zone")
+_SearchTimeParameter = Annotated[str, _TIME_QUERY_PARAMETER]
 
 
-class Searches:
+class BinlogSearchRoutes:
     """Serves `GET /binlog/find`, and limits the number of simultaneous searches."""
 
     TAG = "binlog"
 
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
-        self._running = trio.Semaphore(SEARCHES_MAX)
+        self._running = trio.Semaphore(CONCURRENT_SEARCHES_MAX)
 
     @Route(
         "GET",
@@ -73,25 +73,25 @@ class Searches:
         description='One JSON object per line: `{"found": …}` for each transaction, oldest first; '
         '`{"read", "size"}` in bytes at intervals, and at the end `{"message", "is_cut", '
         '"warning", "warnings"}`. `warnings` has the parts of `warning` as `{"code", "text"}`, '
-        f"with the codes {', '.join(f'`{code}`' for code in Code)}. "
+        f"with the codes {', '.join(f'`{code}`' for code in SearchWarningCode)}. "
         "The last line repeats `connection`, which earlier versions ignore.",
         responses={
-            200: {"content": {MEDIA_TYPE: {}}},
+            200: {"content": {NDJSON_MEDIA_TYPE: {}}},
             **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},
         },
     )
     def find(
         self,
-        table: _Text = "",
-        kind: _Text = "",
-        gtid: _Text = "",
-        statement: _Text = "",
-        time: _Time = "",
-        since: Annotated[str, replace(_TIME, alias="from")] = "",
-        to: _Time = "",
+        table: _SearchTextParameter = "",
+        kind: _SearchTextParameter = "",
+        gtid: _SearchTextParameter = "",
+        statement: _SearchTextParameter = "",
+        time: _SearchTimeParameter = "",
+        since: Annotated[str, replace(_TIME_QUERY_PARAMETER, alias="from")] = "",
+        to: _SearchTimeParameter = "",
         connection: Annotated[int, Query(ge=0, le=0xFFFFFFFF)] = 0,
         min_rows: Annotated[int, Query(ge=0, le=1 << 53)] = 0,
-        limit: Annotated[int, Query(ge=1, le=FOUND_MAX)] = FOUND_MAX,
+        limit: Annotated[int, Query(ge=1, le=SEARCH_RESULTS_MAX)] = SEARCH_RESULTS_MAX,
         channel: ChannelName = "",
     ) -> Response:
         given = {
@@ -107,21 +107,25 @@ class Searches:
         # Look up the channel first, so that an unknown channel raises NotFoundError before the
         # reply begins.
         self._operations.channel(channel)
-        question = Question(given, limit=limit, min_rows=min_rows)
+        question = SearchRequest(given, limit=limit, min_rows=min_rows)
         return _SearchReply(self._operations, channel, question, self._running)
 
 
-class _SearchReply(LongReply):
+class _SearchReply(StreamedReply):
     """A streamed reply that runs the search while it is being sent."""
 
     def __init__(
-        self, operations: Operations, channel: str, question: Question, searches: trio.Semaphore
+        self,
+        operations: Operations,
+        channel: str,
+        question: SearchRequest,
+        searches: trio.Semaphore,
     ) -> None:
         busy = UnavailableError(
-            f"this node is busy with {SEARCHES_MAX} searches",
+            f"this node is busy with {CONCURRENT_SEARCHES_MAX} searches",
             hint="try again later, or ask another node",
         )
-        super().__init__(places=searches, busy=busy, media_type=MEDIA_TYPE)
+        super().__init__(places=searches, busy=busy, media_type=NDJSON_MEDIA_TYPE)
         self._operations = operations
         self._channel = channel
         self._question = question
@@ -129,13 +133,15 @@ class _SearchReply(LongReply):
     async def _lag_warning(self) -> str:
         """Return why this node may lack some of the requested transactions, or an empty string."""
         until = self._question.moment or self._question.criteria.until
-        with trio.move_on_after(LEADER_SECONDS_MAX), suppress(KingbusError):
+        with trio.move_on_after(LEADER_WAIT_SECONDS_MAX), suppress(KingbusError):
             receiver = await self._operations.sources.receiver(self._channel, wait=False)
             await self._operations.catch_up()
-            return not_received(receiver, until=until and until / MICROSECONDS, now=now())
+            return explain_receiver_lag(
+                receiver, until=until and until / MICROSECONDS_PER_SECOND, now=now()
+            )
         return "this node may be behind: no leader confirms that it has received everything"
 
-    async def _searched_log(self) -> tuple[Readable, str]:
+    async def _open_log_for_search(self) -> tuple[ReadableBinlog, str]:
         """Return the log to search, which is the archive followed by the channel's log, and a
         warning.
 
@@ -145,8 +151,11 @@ class _SearchReply(LongReply):
         """
         found = self._operations.channel(self._channel)
         try:
-            log = await whole_log(
-                found.relay, found.archive, retry_for_seconds=0, answer_seconds=ARCHIVE_SECONDS_MAX
+            log = await open_log_with_archive(
+                found.relay,
+                found.archive,
+                retry_for_seconds=0,
+                answer_seconds=ARCHIVE_READ_SECONDS_MAX,
             )
         except StoreError as error:
             if isinstance(error, ArchiveKeyError) and await self._may_match_purged_files(
@@ -162,7 +171,7 @@ class _SearchReply(LongReply):
             found.archive.catalogue.require_keys()
         return log, ""
 
-    async def _may_match_purged_files(self, log: Readable) -> bool:
+    async def _may_match_purged_files(self, log: ReadableBinlog) -> bool:
         """Return whether files that have been purged from the log may contain matching
         transactions.
         """
@@ -170,13 +179,13 @@ class _SearchReply(LongReply):
         if not files or files[0].ordinal == 1:
             return False
         since = self._question.moment or criteria.since
-        if since is not None and since >= (files[0].first_time + 1) * MICROSECONDS:
+        if since is not None and since >= (files[0].first_time + 1) * MICROSECONDS_PER_SECOND:
             return False
         return criteria.gtids is None or await log.in_thread(
             partial(criteria.gtids.overlaps, purged_before_first_file(log.state))
         )
 
-    async def write(self, send: Send) -> None:
+    async def write(self, send: AsgiSend) -> None:
         is_begun = False
 
         async def send_lines(
@@ -191,15 +200,18 @@ class _SearchReply(LongReply):
 
         try:
             behind = await self._lag_warning()
-            log, warning = await self._searched_log()
+            log, warning = await self._open_log_for_search()
             gtids = self._question.criteria.gtids
             if gtids is not None and not await log.in_thread(
                 partial(gtids.subtract, log.state.executed)
             ):
                 behind = ""
             answered = await answer(log, self._question, send_lines)
-            limits = {Code.BEHIND: behind, Code.NO_ARCHIVE: warning} | answered.limits
-            last = {"message": "success", "is_cut": answered.is_cut, **limits_as_json(limits)}
+            limits = {
+                SearchWarningCode.BEHIND: behind,
+                SearchWarningCode.NO_ARCHIVE: warning,
+            } | answered.limits
+            last = {"message": "success", "is_cut": answered.is_cut, **warnings_as_json(limits)}
             if connection := self._question.criteria.connection:
                 last["connection"] = connection
             await send_lines([last], is_last=True)

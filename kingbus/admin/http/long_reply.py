@@ -9,11 +9,17 @@ import trio
 from fastapi.responses import Response
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.http.access import RECHECK, Message, Receive, Scope, Send
+from kingbus.admin.http.access import (
+    AUTH_RECHECK_SCOPE_KEY,
+    AsgiReceive,
+    AsgiScope,
+    AsgiSend,
+    Message,
+)
 from kingbus.errors import KingbusError
 
 
-class LongReply(Response):
+class StreamedReply(Response):
     """A streamed reply of unknown length. Subclasses send it in `write`.
 
     Each reply takes one slot of the semaphore `places`. If no slot is free, the request is refused
@@ -36,7 +42,7 @@ class LongReply(Response):
         self._places = places
         self._busy = busy
 
-    async def write(self, send: Send) -> None:
+    async def write(self, send: AsgiSend) -> None:
         """Send the reply. An error raised before `begin` becomes the reply, with its own HTTP
         status.
 
@@ -45,15 +51,15 @@ class LongReply(Response):
         """
         raise NotImplementedError
 
-    async def begin(self, send: Send) -> None:
+    async def begin(self, send: AsgiSend) -> None:
         """Send status and headers."""
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
 
         async def send_checked(message: Message) -> None:
             if message.get("more_body"):
-                await scope[RECHECK]()
+                await scope[AUTH_RECHECK_SCOPE_KEY]()
             await send(message)
 
         try:
@@ -61,18 +67,20 @@ class LongReply(Response):
         except trio.WouldBlock:
             raise self._busy from None
         try:
-            await while_client_waits(receive, partial(self.write, send_checked))
+            await run_until_client_disconnects(receive, partial(self.write, send_checked))
         finally:
             self._places.release()
 
 
-async def while_client_waits(receive: Receive, work: Callable[[], Awaitable[None]]) -> None:
+async def run_until_client_disconnects(
+    receive: AsgiReceive, work: Callable[[], Awaitable[None]]
+) -> None:
     """Run `work`, and cancel it if the client disconnects. A KingbusError from `work` is passed
     on.
     """
     failure: KingbusError | None = None
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_end_with_client, receive, nursery.cancel_scope)
+        nursery.start_soon(_cancel_on_disconnect, receive, nursery.cancel_scope)
         try:
             await work()
         except KingbusError as error:
@@ -84,7 +92,7 @@ async def while_client_waits(receive: Receive, work: Callable[[], Awaitable[None
         raise failure
 
 
-async def _end_with_client(receive: Receive, working: trio.CancelScope) -> None:
+async def _cancel_on_disconnect(receive: AsgiReceive, working: trio.CancelScope) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
     working.cancel()

@@ -17,33 +17,33 @@ from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError, UnavailableError, body_of
 from kingbus.admin.common.operation import ChannelName, Query, Route
-from kingbus.admin.http.access import Send
-from kingbus.admin.http.find_routes import MEDIA_TYPE, QUERY_CHARACTERS_MAX
-from kingbus.admin.http.long_reply import LongReply
+from kingbus.admin.http.access import AsgiSend
+from kingbus.admin.http.find_routes import NDJSON_MEDIA_TYPE, QUERY_CHARACTERS_MAX
+from kingbus.admin.http.long_reply import StreamedReply
 from kingbus.admin.service.operations import Operations
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import Readable
-from kingbus.search.criteria import Criteria
-from kingbus.search.ranges import read_ranges
-from kingbus.search.table_log import Part, read_table_log
-from kingbus.search.whole_log import whole_log
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.search.criteria import SearchCriteria
+from kingbus.search.ranges import read_file_ranges
+from kingbus.search.table_log import BinlogChunk, read_table_transactions
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.statements.statement import Table
 
-READERS_MAX: Final = 2
-_LINE_BYTES: Final = 96 << 10
-_RANGES: Final = re.compile(r"[0-9]{1,19}-[0-9]{1,19}(,[0-9]{1,19}-[0-9]{1,19})*")
-_RESPONSES: Final[dict[int, dict[str, Any]]] = {
-    200: {"content": {MEDIA_TYPE: {}}},
+CONCURRENT_RANGE_READERS_MAX: Final = 2
+_DATA_BYTES_PER_LINE: Final = 96 << 10
+_POSITION_RANGES_PATTERN: Final = re.compile(r"[0-9]{1,19}-[0-9]{1,19}(,[0-9]{1,19}-[0-9]{1,19})*")
+_OPENAPI_RESPONSES: Final[dict[int, dict[str, Any]]] = {
+    200: {"content": {NDJSON_MEDIA_TYPE: {}}},
     **{status: {"model": replies.Failure} for status in (400, 404, 503)},
 }
 
-_SendLine = Callable[[Mapping[str, object]], Awaitable[None]]
-_Read = Callable[[Readable, FileRow, _SendLine], Awaitable[None]]
+_JsonLineSender = Callable[[Mapping[str, object]], Awaitable[None]]
+_BinlogReadFunction = Callable[[ReadableBinlog, FileRow, _JsonLineSender], Awaitable[None]]
 
 
-class Ranges:
+class BinlogRangeRoutes:
     """Serves `/binlog/ranges` and `/binlog/since`, and limits the number of simultaneous
     readers.
     """
@@ -52,7 +52,7 @@ class Ranges:
 
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
-        self._running = trio.Semaphore(READERS_MAX)
+        self._running = trio.Semaphore(CONCURRENT_RANGE_READERS_MAX)
 
     @Route(
         "GET",
@@ -62,7 +62,7 @@ class Ranges:
         description="`ranges` is `START-END,…` with rising positions of events. One JSON object "
         'per line: `{"has_checksums", "created"}` of the file, then `{"data"}` in base64, and at '
         'the end `{"message"}`.',
-        responses=_RESPONSES,
+        responses=_OPENAPI_RESPONSES,
     )
     def ranges(
         self,
@@ -73,11 +73,17 @@ class Ranges:
         # Look up the channel first, so that an unknown channel raises NotFoundError before the
         # reply begins.
         self._operations.channel(channel)
-        ends = list(map(int, re.split("[-,]", ranges))) if _RANGES.fullmatch(ranges) else []
+        ends = (
+            list(map(int, re.split("[-,]", ranges)))
+            if _POSITION_RANGES_PATTERN.fullmatch(ranges)
+            else []
+        )
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")
         pairs = list(zip(ends[::2], ends[1::2], strict=True))
-        return _RangeReply(self._operations, channel, file, partial(_ranges, pairs), self._running)
+        return _RangeReply(
+            self._operations, channel, file, partial(_stream_position_ranges, pairs), self._running
+        )
 
     @Route(
         "GET",
@@ -87,7 +93,7 @@ class Ranges:
         description="`tables` is a list of patterns, or empty for all. It is no access control: "
         'other transactions may be included. One JSON object per line: `{"has_checksums", "read", '
         '"size"}` before each part, `{"data"}` in base64, and at the end `{"message"}`.',
-        responses=_RESPONSES,
+        responses=_OPENAPI_RESPONSES,
     )
     def since(
         self,
@@ -97,37 +103,41 @@ class Ranges:
         channel: ChannelName = "",
     ) -> Response:
         try:
-            wanted = Criteria.of_tables(TablePatterns.parse(tables)) if tables else Criteria()
+            wanted = (
+                SearchCriteria.for_table_patterns(TablePatterns.parse(tables))
+                if tables
+                else SearchCriteria()
+            )
         except ValueError as error:
             raise BadRequestError(f"tables {error}") from error
-        read = partial(_since, position, list(wanted.candidates))
+        read = partial(_stream_table_events_since, position, list(wanted.candidates))
         return _RangeReply(self._operations, channel, file, read, self._running)
 
 
-async def _ranges(
-    ranges: list[tuple[int, int]], log: Readable, file: FileRow, send: _SendLine
+async def _stream_position_ranges(
+    ranges: list[tuple[int, int]], log: ReadableBinlog, file: FileRow, send: _JsonLineSender
 ) -> None:
     start = file.start
     await send({"has_checksums": bool(start.checksum_algorithm), "created": start.created})
-    await read_ranges(log, file, ranges, partial(_send_data, send))
+    await read_file_ranges(log, file, ranges, partial(_send_base64_lines, send))
 
 
-async def _since(
-    position: int, tables: list[Table], log: Readable, file: FileRow, send: _SendLine
+async def _stream_table_events_since(
+    position: int, tables: list[Table], log: ReadableBinlog, file: FileRow, send: _JsonLineSender
 ) -> None:
-    async def take(part: Part) -> None:
+    async def take(part: BinlogChunk) -> None:
         await send({"has_checksums": part.has_checksums, **asdict(part.progress)})
-        await _send_data(send, part.data)
+        await _send_base64_lines(send, part.data)
 
-    await read_table_log(log, file, position, tables, take)
-
-
-async def _send_data(send: _SendLine, data: bytes) -> None:
-    for at in range(0, len(data), _LINE_BYTES):
-        await send({"data": base64.b64encode(data[at : at + _LINE_BYTES]).decode()})
+    await read_table_transactions(log, file, position, tables, take)
 
 
-class _RangeReply(LongReply):
+async def _send_base64_lines(send: _JsonLineSender, data: bytes) -> None:
+    for at in range(0, len(data), _DATA_BYTES_PER_LINE):
+        await send({"data": base64.b64encode(data[at : at + _DATA_BYTES_PER_LINE]).decode()})
+
+
+class _RangeReply(StreamedReply):
     """A streamed reply that reads the log while it is being sent."""
 
     def __init__(
@@ -135,36 +145,36 @@ class _RangeReply(LongReply):
         operations: Operations,
         channel: str,
         file: str,
-        read: _Read,
+        read: _BinlogReadFunction,
         readers: trio.Semaphore,
     ) -> None:
         busy = UnavailableError(
-            f"this node is busy with {READERS_MAX} readers of transactions",
+            f"this node is busy with {CONCURRENT_RANGE_READERS_MAX} readers of transactions",
             hint="try again later, or ask another node",
         )
-        super().__init__(places=readers, busy=busy, media_type=MEDIA_TYPE)
+        super().__init__(places=readers, busy=busy, media_type=NDJSON_MEDIA_TYPE)
         self._channel = operations.channel(channel)
         self._file = file
         self._read = read
 
-    async def write(self, send: Send) -> None:
+    async def write(self, send: AsgiSend) -> None:
         held_back = bytearray()
 
         async def send_line(line: Mapping[str, object], *, is_last: bool = False) -> None:
             held_back.extend(json.dumps(line).encode() + b"\n")
             # Sending costs more than reading a small transaction, so small transactions are sent
             # together.
-            if "data" in line and len(held_back) < _LINE_BYTES:
+            if "data" in line and len(held_back) < _DATA_BYTES_PER_LINE:
                 return
             body = bytes(held_back)
             held_back.clear()
             await send({"type": "http.response.body", "body": body, "more_body": not is_last})
 
         relay = self._channel.relay
-        held = relay.state.file_named(self._file)
+        held = relay.state.find_file_by_name(self._file)
         is_whole = held is not None and not held.cut_position
-        log = await whole_log(relay, None if is_whole else self._channel.archive)
-        file = log.state.file_named(self._file)
+        log = await open_log_with_archive(relay, None if is_whole else self._channel.archive)
+        file = log.state.find_file_by_name(self._file)
         if file is None:
             if self._channel.archive is not None:
                 self._channel.archive.catalogue.require_keys()

@@ -12,7 +12,7 @@ from typing import Final, Literal, TypeAlias
 from kingbus.accounts.roles import Role
 from kingbus.admin.common.operation import Route
 
-READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+READ_ONLY_HTTP_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 PRIMARY_PATH: Final = "/primary/{address}"
 """The path template of the load balancers' check whether a server is the primary. It is the admin
 API's only path with a parameter.
@@ -25,7 +25,7 @@ that it cannot be limited to one channel.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rule:
+class AccessRule:
     """The access rule of one admin API route. `role` is the lowest role that may use the route, and
     `dials` names the fields with addresses that the request makes a node connect to.
     """
@@ -44,44 +44,46 @@ class Rule:
         return self.changes or self.dials is not None
 
 
-class Rules:
+class AccessRuleTable:
     """Looks up the access rule for a request's method and path."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._rules: dict[tuple[str, str], Rule] = {}
+        self._rules: dict[tuple[str, str], AccessRule] = {}
         for route in routes:
             # Reject duplicate routes, because one route's access rule could then be applied to the
             # other route's handler.
             assert (route.method, route.path) not in self._rules, route.path
-            self._rules[route.method, route.path] = _rule_of(route)
+            self._rules[route.method, route.path] = _access_rule_for_route(route)
 
-    def __iter__(self) -> Iterator[Rule]:
+    def __iter__(self) -> Iterator[AccessRule]:
         return iter(self._rules.values())
 
-    def find(self, method: str, path: str) -> Rule | None:
+    def find(self, method: str, path: str) -> AccessRule | None:
         """Return the rule for a request, or None if no route matches."""
-        return self._rules.get((method, route_path(path)))
+        return self._rules.get((method, route_template_for_path(path)))
 
 
-def route_path(path: str) -> str:
+def route_template_for_path(path: str) -> str:
     """Return the path template of the route that serves a request's path."""
     return PRIMARY_PATH if path.startswith("/primary/") else path
 
 
-def _rule_of(route: Route) -> Rule:
-    only_reads = route.method in READING or route.changes_nothing or route.role is Role.NONE
-    return Rule(
+def _access_rule_for_route(route: Route) -> AccessRule:
+    only_reads = (
+        route.method in READ_ONLY_HTTP_METHODS or route.changes_nothing or route.role is Role.NONE
+    )
+    return AccessRule(
         method=route.method,
         path=route.path,
         role=route.role,
         changes=not only_reads,
-        channel=_place_of_channel(route),
+        channel=_channel_parameter_location(route),
         dials=route.dials,
         of_no_table=route.of_no_table,
     )
 
 
-def _place_of_channel(route: Route) -> ChannelLocation:
+def _channel_parameter_location(route: Route) -> ChannelLocation:
     if route.of_no_channel:
         return "none"
     if any(each.name == "channel" for each in route.query):

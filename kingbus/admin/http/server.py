@@ -7,21 +7,21 @@ from functools import partial
 import trio
 
 from kingbus import metrics
-from kingbus.admin.http.access import HEALTH_PATHS, App, Receive, Scope, Send
+from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
-from kingbus.admin.http.rules import route_path
-from kingbus.admin.http.tls import PortTls, secured
+from kingbus.admin.http.rules import route_template_for_path
+from kingbus.admin.http.tls import PortTls, accept_tls_connection
 from kingbus.net.connection_limits import ConnectionLimiter, Limits, Slot, part
 from kingbus.security.revocations import Revocations
 
-CONNECTIONS_MAX = 256
+HTTP_CONNECTIONS_MAX = 256
 # This limits how long pending HTTP replies may take at shutdown, because the node's whole shutdown
 # has only 10 s.
 SHUTDOWN_SECONDS_MAX = 1.0
 
 
 async def serve_http(
-    app: App,
+    app: AsgiApp,
     opened: socket.socket,
     stop: trio.Event,
     limiter: ConnectionLimiter | None = None,
@@ -34,7 +34,7 @@ async def serve_http(
     This function takes ownership of the socket. An error in a request ends only that request.
     """
     if limiter is None:
-        limiter = ConnectionLimiter("http", Limits.of(CONNECTIONS_MAX))
+        limiter = ConnectionLimiter("http", Limits.of(HTTP_CONNECTIONS_MAX))
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     open_now: set[HttpConnection] = set()
     handshakes: set[trio.CancelScope] = set()
@@ -45,7 +45,7 @@ async def serve_http(
             with trio.CancelScope() as handshake:
                 handshakes.add(handshake)
                 try:
-                    secure = await secured(stream, tls, limiter.what)
+                    secure = await accept_tls_connection(stream, tls, limiter.what)
                 finally:
                     handshakes.remove(handshake)
             if handshake.cancelled_caught:
@@ -71,7 +71,7 @@ async def serve_http(
                     limiter.serve,
                     [listener],
                     talk,
-                    refuse=_refuse if tls is None else _close,
+                    refuse=_send_too_many_connections if tls is None else _close_without_reply,
                     nursery=connections,
                 )
             )
@@ -82,10 +82,10 @@ async def serve_http(
         for handshake in handshakes:
             handshake.cancel()
         for connection in open_now:
-            connection.hang_up()
+            connection.close_if_idle()
 
 
-async def _refuse(stream: trio.SocketStream) -> None:
+async def _send_too_many_connections(stream: trio.SocketStream) -> None:
     body = b'{"message": "too many connections"}'
     await stream.send_all(
         b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n"
@@ -94,13 +94,15 @@ async def _refuse(stream: trio.SocketStream) -> None:
     await part(stream)
 
 
-async def _close(_stream: trio.SocketStream) -> None:
+async def _close_without_reply(_stream: trio.SocketStream) -> None:
     """Refuse a surplus TLS connection without a reply, because the client would not understand an
     HTTP error before the handshake.
     """
 
 
-def metrics_app(exposition: Callable[[], Awaitable[bytes]], admin: App | None = None) -> App:
+def create_metrics_app(
+    exposition: Callable[[], Awaitable[bytes]], admin: AsgiApp | None = None
+) -> AsgiApp:
     """Build the application for `metrics-addr`, which serves `/metrics` and the admin API's health
     checks.
 
@@ -108,8 +110,8 @@ def metrics_app(exposition: Callable[[], Awaitable[bytes]], admin: App | None = 
     for the node, so the headers by which the API recognizes browser pages are removed.
     """
 
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        if admin is not None and route_path(scope["path"]) in HEALTH_PATHS:
+    async def app(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
+        if admin is not None and route_template_for_path(scope["path"]) in HEALTH_PATHS:
             await admin({**scope, "headers": []}, receive, send)
             return
         found = scope["path"] == "/metrics" and scope["method"] in {"GET", "HEAD"}

@@ -17,17 +17,17 @@ import trio
 
 from kingbus import metrics
 from kingbus.log import get_logger
-from kingbus.net.connection_limits import LOG_SECONDS, part
+from kingbus.net.connection_limits import LOG_INTERVAL_SECONDS, part
 from kingbus.security import requirement
-from kingbus.security.requirement import PLAIN, ConnectionTls
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 from kingbus.security.revocations import Revocations
 
 _log = get_logger("http")
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-ALERT_SECONDS_MAX: Final = 1.0
-_HANDSHAKE_RECORD: Final = 0x16
-_REASONS: Final = {
+TLS_ALERT_SEND_SECONDS_MAX: Final = 1.0
+_TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
+_OPENSSL_REASON_TEXTS: Final = {
     "UNSUPPORTED_PROTOCOL": "the client offers only TLS 1.1 or older",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client has no certificate, but needs one",
     "TLSV1_ALERT_UNKNOWN_CA": "the client does not trust this node's certificate",
@@ -58,11 +58,11 @@ class PortTls:
         """
         now = trio.current_time()
         if now >= self.logged_until.get(reason, now):
-            self.logged_until[reason] = now + LOG_SECONDS
-            _log.warning("no TLS connection", port=port, host=_host(stream), reason=reason)
+            self.logged_until[reason] = now + LOG_INTERVAL_SECONDS
+            _log.warning("no TLS connection", port=port, host=_peer_host(stream), reason=reason)
 
 
-class _Transport(trio.abc.Stream):
+class _LingeringSocketStream(trio.abc.Stream):
     """A socket that is closed only when the client has read everything, or after a timeout."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
@@ -84,19 +84,21 @@ class _Transport(trio.abc.Stream):
 SecureStream = trio.SSLStream[trio.abc.Stream]
 
 
-def secured_by(stream: SecureStream | None) -> ConnectionTls:
-    """Return the client's TLS version, cipher and certificate, or `PLAIN` for a connection without
-    TLS.
+def connection_tls_details(stream: SecureStream | None) -> ConnectionTls:
+    """Return the client's TLS version, cipher and certificate, or `NO_TLS_CONNECTION` for a
+    connection without TLS.
     """
     if stream is None:
-        return PLAIN
+        return NO_TLS_CONNECTION
     cipher = stream.cipher()
     return requirement.secured(
         stream.version() or "", cipher[0] if cipher else "", stream.getpeercert()
     )
 
 
-async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureStream | None:
+async def accept_tls_connection(
+    stream: trio.SocketStream, tls: PortTls, port: str
+) -> SecureStream | None:
     """Perform the TLS handshake and return the encrypted stream, or None for permitted plain HTTP.
 
     Raises trio.BrokenResourceError for any other client, after sending an error if possible.
@@ -106,12 +108,12 @@ async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureS
         first = await stream.socket.recv(1, socket.MSG_PEEK)
         if not first:
             raise trio.BrokenResourceError("the client has disconnected")
-        if first[0] == _HANDSHAKE_RECORD:
-            secure = SecureStream(_Transport(stream), tls.context(), server_side=True)
+        if first[0] == _TLS_HANDSHAKE_RECORD_TYPE:
+            secure = SecureStream(_LingeringSocketStream(stream), tls.context(), server_side=True)
             try:
-                await _shake_hands(secure)
+                await _handshake_or_send_alert(secure)
             except trio.BrokenResourceError as error:
-                reason = _reason(error.__cause__)
+                reason = _describe_handshake_failure(error.__cause__)
                 if isinstance(error.__cause__, ssl.SSLError):
                     tls.log_refusal(port, stream, reason)
                     await part(stream)
@@ -127,7 +129,7 @@ async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureS
     raise trio.BrokenResourceError(reason)
 
 
-async def _shake_hands(secure: SecureStream) -> None:
+async def _handshake_or_send_alert(secure: SecureStream) -> None:
     """Perform the handshake like `do_handshake`, but send a refused client OpenSSL's alert with the
     reason.
     """
@@ -135,7 +137,7 @@ async def _shake_hands(secure: SecureStream) -> None:
         await secure.do_handshake()
     except trio.BrokenResourceError:
         alert = secure._outgoing.read()  # noqa: SLF001 - trio does not send it
-        with suppress(trio.BrokenResourceError), trio.move_on_after(ALERT_SECONDS_MAX):
+        with suppress(trio.BrokenResourceError), trio.move_on_after(TLS_ALERT_SEND_SECONDS_MAX):
             await secure.transport_stream.send_all(alert)
         raise
 
@@ -149,16 +151,16 @@ async def _reject_plain_http(stream: trio.SocketStream) -> None:
     await part(stream)
 
 
-def _reason(cause: BaseException | None) -> str:
+def _describe_handshake_failure(cause: BaseException | None) -> str:
     """Describe why a handshake failed, for the log and for error messages."""
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the client's certificate is refused: {cause.verify_message}"
     if isinstance(cause, ssl.SSLError) and cause.reason:
-        return _REASONS.get(cause.reason, cause.reason.replace("_", " ").lower())
+        return _OPENSSL_REASON_TEXTS.get(cause.reason, cause.reason.replace("_", " ").lower())
     return "the client has disconnected"
 
 
-def _host(stream: trio.SocketStream) -> str:
+def _peer_host(stream: trio.SocketStream) -> str:
     try:
         return str(stream.socket.getpeername()[0])
     except OSError:

@@ -14,28 +14,28 @@ from functools import cached_property
 from typing import Final
 
 from kingbus.admin.api import schema
-from kingbus.admin.failover.guards import Presence
-from kingbus.admin.failover.promotion_evidence import Evidence
-from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, Observation
+from kingbus.admin.failover.guards import FormerSourceState
+from kingbus.admin.failover.promotion_evidence import ObservedPromotion
+from kingbus.admin.journal.news import FORGET_SUBJECT_AFTER_SECONDS, KIND_SOURCE, Observation
 from kingbus.pb.command_pb2 import JournalLine, Promotion
-from kingbus.state.instances import FORMER_SOURCE, REPLICA, SEEDING, Instance
-from kingbus.state.promotion import CALLED_OFF, DONE, OPEN, SWITCHED
-from kingbus.texts import counted, plain
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SEEDING, Instance
+from kingbus.state.promotion import OPEN, PROMOTION_CALLED_OFF, PROMOTION_DONE, PROMOTION_SWITCHED
+from kingbus.texts import counted, escape_and_truncate
 
-REASONS_SECONDS: Final = 2.0
+GUARD_REASONS_WAIT_SECONDS: Final = 2.0
 """How long the journal delays its lines about an automatic promotion, to wait for the failover
 process (the guard) to explain its choice of candidate.
 """
-ATTEMPTS_MAX: Final = 3
-ATTEMPTS_SECONDS: Final = 600.0
-"""The time window in which called-off promotions are counted. After `ATTEMPTS_MAX` of them, an
-automatic failover attempt is recorded only if it changes the source, because repeated failures
+LOGGED_CALL_OFFS_MAX: Final = 3
+CALL_OFF_WINDOW_SECONDS: Final = 600.0
+"""The time window in which called-off promotions are counted. After `LOGGED_CALL_OFFS_MAX` of them,
+an automatic failover attempt is recorded only if it changes the source, because repeated failures
 would otherwise fill the journal.
 """
-_LOST: Final = "lost"
-_FENCED: Final = "fenced"
-_REJOINED: Final = "rejoined"
-_LAST_STATES: Final = frozenset({_REJOINED, "removed"})
+_STEP_SOURCE_LOST: Final = "lost"
+_STEP_SOURCE_FENCED: Final = "fenced"
+_STATE_REJOINED: Final = "rejoined"
+_FINAL_OLD_SOURCE_STATES: Final = frozenset({_STATE_REJOINED, "removed"})
 
 
 class PromotionJournal:
@@ -51,10 +51,10 @@ class PromotionJournal:
         """The most recent journal line about each source or promotion step, keyed by the line's
         subject.
         """
-        return {line.subject: line for line in self._journal if line.kind == SOURCE}
+        return {line.subject: line for line in self._journal if line.kind == KIND_SOURCE}
 
-    def of_promotions(
-        self, promotions: Sequence[Evidence], pulling: Sequence[Observation], address: str
+    def observe_promotion_steps(
+        self, promotions: Sequence[ObservedPromotion], pulling: Sequence[Observation], address: str
     ) -> Iterator[Observation]:
         """Yield journal observations for the steps of recent promotions, with the state of
         replication from the source inserted in chronological order.
@@ -66,21 +66,23 @@ class PromotionJournal:
         if not is_changed:
             yield from pulling
         for found in promotions:
-            yield from self._before_change(found)
+            yield from self._steps_before_source_switch(found)
             if is_changed and found is promotions[-1]:
                 yield from pulling
-            yield from self._after_change(found)
+            yield from self._steps_after_source_switch(found)
 
-    def waits(self, found: Evidence) -> bool:
+    def waits(self, found: ObservedPromotion) -> bool:
         """Return whether the journal should delay its lines about an automatic promotion, because
         the failover process (the guard) has not yet explained its choice of candidate.
         """
         record = found.record
-        is_explained = found.is_witnessed or found.guards_reasons or self._line(record, "choice")
-        is_early = 0 <= self._now - found.noticed_at < REASONS_SECONDS
+        is_explained = (
+            found.is_witnessed or found.guards_reasons or self._last_line_for_step(record, "choice")
+        )
+        is_early = 0 <= self._now - found.noticed_at < GUARD_REASONS_WAIT_SECONDS
         return record.by_guard and is_early and not is_explained
 
-    def _before_change(self, found: Evidence) -> Iterator[Observation]:
+    def _steps_before_source_switch(self, found: ObservedPromotion) -> Iterator[Observation]:
         """Yield journal observations for the steps of a promotion before the relay switches
         sources: the loss of the old source, the choice of the candidate, and making the old source
         read-only.
@@ -88,29 +90,38 @@ class PromotionJournal:
         record = found.record
         if not self._is_due(found):
             return
-        if self._line(record, "choice") is None:
+        if self._last_line_for_step(record, "choice") is None:
             if found.loss and record.replaces != record.candidate:
-                yield self._loss(found)
-            for number, text in enumerate(_reasons(found)):
+                yield self._source_loss_observation(found)
+            for number, text in enumerate(_candidate_choice_reasons(found)):
                 step, state = (f"other-{number}", "not-chosen") if number else ("choice", "chosen")
-                yield self._step(record, step, state, text)
-        if record.fenced and self._line(record, _FENCED) is None:
+                yield self._make_step_observation(record, step, state, text)
+        if record.fenced and self._last_line_for_step(record, _STEP_SOURCE_FENCED) is None:
             text = f"the promotion makes {record.fenced[0].address} read-only"
-            yield self._step(record, _FENCED, _with_time(_FENCED, found.fenced_at), text)
+            yield self._make_step_observation(
+                record,
+                _STEP_SOURCE_FENCED,
+                _append_time_to_state(_STEP_SOURCE_FENCED, found.fenced_at),
+                text,
+            )
 
-    def _after_change(self, found: Evidence) -> Iterator[Observation]:
+    def _steps_after_source_switch(self, found: ObservedPromotion) -> Iterator[Observation]:
         """Yield how the promotion ended, and for how long writes were paused."""
         record = found.record
         if record.state in OPEN or not self._is_due(found):
             return
-        if record.state == CALLED_OFF:
+        if record.state == PROMOTION_CALLED_OFF:
             text = f"the promotion of {record.candidate} was called off"
-            yield self._step(record, CALLED_OFF, CALLED_OFF, text)
+            yield self._make_step_observation(
+                record, PROMOTION_CALLED_OFF, PROMOTION_CALLED_OFF, text
+            )
             return
         by = "a guard" if record.by_guard else "an operator"
         text = f"{by} promoted {record.candidate} in place of {record.replaces}"
-        yield self._step(record, "", f"promoted, {record.candidate}", text)
-        yield self._step(record, "pause", "resumed", self._pause(found))
+        yield self._make_step_observation(record, "", f"promoted, {record.candidate}", text)
+        yield self._make_step_observation(
+            record, "pause", "resumed", self._describe_write_pause(found)
+        )
 
     def rewinds(self, reports: Iterable[schema.Rewound]) -> Iterator[Observation]:
         """Yield a journal observation for each server on which transactions were undone, naming the
@@ -119,94 +130,118 @@ class PromotionJournal:
         for each in reports:
             text = (
                 f"{each.address} was rewound by {counted(each.transactions, 'transaction')} that "
-                f"no other server has ({plain(each.gtids, 120)}); a copy is in {each.file}"
+                f"no other server has ({escape_and_truncate(each.gtids, 120)}); "
+                f"a copy is in {each.file}"
             )
-            subject = f"rewind {each.address} {plain(each.gtids, 120)}"
-            yield self._observation(subject, "rewound", text)
+            subject = f"rewind {each.address} {escape_and_truncate(each.gtids, 120)}"
+            yield self._make_source_observation(subject, "rewound", text)
 
-    def old_sources(
-        self, last: Promotion, entries: Iterable[Instance], presence: Mapping[str, Presence]
+    def observe_old_sources(
+        self,
+        last: Promotion,
+        entries: Iterable[Instance],
+        presence: Mapping[str, FormerSourceState],
     ) -> Iterator[Observation]:
         """Yield the state of each former source, until that server is a replica again or is
         removed.
         """
         recorded = {each.address: each for each in entries}
-        followed = [each.address for each in recorded.values() if each.role == FORMER_SOURCE]
+        followed = [each.address for each in recorded.values() if each.role == ROLE_FORMER_SOURCE]
         for subject, line in self._last_lines.items():
             address = subject.removeprefix("former-source ").partition(" ")[0]
             if (
-                subject == self._with_channel(f"former-source {address}")
-                and line.state not in _LAST_STATES
+                subject == self._append_channel_name(f"former-source {address}")
+                and line.state not in _FINAL_OLD_SOURCE_STATES
             ):
                 followed.append(address)
-        is_new = last.state == DONE and self._now - last.time <= FORGET_SECONDS
-        if is_new and not self._is_followed_since(last):
+        is_new = (
+            last.state == PROMOTION_DONE and self._now - last.time <= FORGET_SUBJECT_AFTER_SECONDS
+        )
+        if is_new and not self._has_old_source_line_since(last):
             followed.append(last.replaces)
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
-            if is_last and last.state == SWITCHED:
+            if is_last and last.state == PROMOTION_SWITCHED:
                 continue  # Skip the old source while the promotion is still changing it.
             is_fenced = any(each.address == address for each in last.fenced)
-            is_fenced = is_fenced and is_last and is_new and not self._is_followed_since(last)
+            is_fenced = (
+                is_fenced and is_last and is_new and not self._has_old_source_line_since(last)
+            )
             seen = presence.get(address) or ("read-only" if is_fenced else "")
             state, text = _old_source_state(recorded.get(address), seen)
-            yield self._observation(
+            yield self._make_source_observation(
                 f"former-source {address}", state, f"the old source {address} {text}"
             )
 
-    def _is_followed_since(self, last: Promotion) -> bool:
+    def _has_old_source_line_since(self, last: Promotion) -> bool:
         """Return whether the journal has reported the old source's state since it recorded this
         promotion.
         """
-        line = self._last_lines.get(self._with_channel(f"former-source {last.replaces}"))
-        promoted = self._line(last, "")
+        line = self._last_lines.get(self._append_channel_name(f"former-source {last.replaces}"))
+        promoted = self._last_line_for_step(last, "")
         return line is not None and promoted is not None and line.time > promoted.time
 
-    def _is_due(self, found: Evidence) -> bool:
+    def _is_due(self, found: ObservedPromotion) -> bool:
         record = found.record
-        if self._line(record, "") or self._line(record, CALLED_OFF):
+        if self._last_line_for_step(record, "") or self._last_line_for_step(
+            record, PROMOTION_CALLED_OFF
+        ):
             return False
         # Write no lines about a promotion this old, because it was superseded or its lines have
         # already left the journal.
         since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
-        if self._now - since > FORGET_SECONDS:
+        if self._now - since > FORGET_SUBJECT_AFTER_SECONDS:
             return False
-        if self._line(record, "choice") or not record.by_guard:
+        if self._last_line_for_step(record, "choice") or not record.by_guard:
             return True
-        since = (self._now - ATTEMPTS_SECONDS) * 1e6
+        since = (self._now - CALL_OFF_WINDOW_SECONDS) * 1e6
         attempts = sum(
-            line.state == CALLED_OFF
+            line.state == PROMOTION_CALLED_OFF
             and line.time > since
-            and line.subject.partition(f"/{CALLED_OFF}")[2].strip() == self._channel
+            and line.subject.partition(f"/{PROMOTION_CALLED_OFF}")[2].strip() == self._channel
             for line in self._last_lines.values()
         )
-        if attempts >= ATTEMPTS_MAX and record.state not in {SWITCHED, DONE}:
+        if attempts >= LOGGED_CALL_OFFS_MAX and record.state not in {
+            PROMOTION_SWITCHED,
+            PROMOTION_DONE,
+        }:
             return False
         return not self.waits(found)
 
-    def _loss(self, found: Evidence) -> Observation:
+    def _source_loss_observation(self, found: ObservedPromotion) -> Observation:
         record = found.record
         text = f"the source {record.replaces} is lost: {found.loss}"
         if found.alive_at:
-            text += f". Its last known sign of life was at {_time_text(found.alive_at)}"
-        return self._step(record, _LOST, _with_time(_LOST, found.alive_at), text)
+            text += f". Its last known sign of life was at {_format_time_in_tenths(found.alive_at)}"
+        return self._make_step_observation(
+            record,
+            _STEP_SOURCE_LOST,
+            _append_time_to_state(_STEP_SOURCE_LOST, found.alive_at),
+            text,
+        )
 
-    def _pause(self, found: Evidence) -> str:
+    def _describe_write_pause(self, found: ObservedPromotion) -> str:
         """Describe for how long a promotion paused writes. The time is an upper bound, measured
         from before the writes stopped to after they resumed.
         """
         record = found.record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
-        end = f"the end of the promotion at {_time_text(ended_at)}"
+        end = f"the end of the promotion at {_format_time_in_tenths(ended_at)}"
         # Nobody could write to a candidate whose promotion was not finished, so the pause began
         # with that earlier promotion.
         first = record.unfinished if record.HasField("unfinished") else record
-        own = found if first is record else Evidence(record=first, noticed_at=0)
-        if own.loss or self._line(first, _LOST):
-            began_at = _time_in(self._line(first, _LOST)) or own.alive_at
+        own = found if first is record else ObservedPromotion(record=first, noticed_at=0)
+        if own.loss or self._last_line_for_step(first, _STEP_SOURCE_LOST):
+            began_at = (
+                _parse_time_from_state(self._last_line_for_step(first, _STEP_SOURCE_LOST))
+                or own.alive_at
+            )
             start = f"the last known sign of life of {first.replaces}"
         else:
-            began_at = _time_in(self._line(first, _FENCED)) or own.fenced_at
+            began_at = (
+                _parse_time_from_state(self._last_line_for_step(first, _STEP_SOURCE_FENCED))
+                or own.fenced_at
+            )
             start = "the fence of the old source"
             if any("read_only" in each.were_on for each in first.fenced[:1]):
                 # Treat the start of the pause as unknown, because the old source was already
@@ -217,30 +252,38 @@ class PromotionJournal:
         seconds = math.ceil((ended_at - began_at) * 10) / 10
         return (
             f"writes paused for at most {seconds:.1f} s, "
-            f"from {start} at {_time_text(began_at)} to {end}"
+            f"from {start} at {_format_time_in_tenths(began_at)} to {end}"
         )
 
-    def _line(self, record: Promotion, step: str) -> JournalLine | None:
-        return self._last_lines.get(self._with_channel(_subject(record, step)))
+    def _last_line_for_step(self, record: Promotion, step: str) -> JournalLine | None:
+        return self._last_lines.get(
+            self._append_channel_name(_promotion_step_subject(record, step))
+        )
 
-    def _step(self, record: Promotion, step: str, state: str, text: str) -> Observation:
-        return self._observation(_subject(record, step), state, text)
+    def _make_step_observation(
+        self, record: Promotion, step: str, state: str, text: str
+    ) -> Observation:
+        return self._make_source_observation(_promotion_step_subject(record, step), state, text)
 
-    def _observation(self, subject: str, state: str, text: str) -> Observation:
+    def _make_source_observation(self, subject: str, state: str, text: str) -> Observation:
         text = f"channel {self._channel}: {text}" if self._channel else text
         return Observation(
-            kind=SOURCE, subject=self._with_channel(subject), state=state, text=text, usual=False
+            kind=KIND_SOURCE,
+            subject=self._append_channel_name(subject),
+            state=state,
+            text=text,
+            usual=False,
         )
 
-    def _with_channel(self, subject: str) -> str:
+    def _append_channel_name(self, subject: str) -> str:
         return f"{subject} {self._channel}".rstrip()
 
 
-def _subject(record: Promotion, step: str) -> str:
+def _promotion_step_subject(record: Promotion, step: str) -> str:
     return f"promotion {record.id}/{step}".removesuffix("/")
 
 
-def _reasons(found: Evidence) -> Sequence[str]:
+def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
     record = found.record
     if not record.by_guard:
         return [f"{record.candidate} is chosen by an operator"]
@@ -251,17 +294,17 @@ def _reasons(found: Evidence) -> Sequence[str]:
     return [f"{record.candidate} is chosen for reasons that only the guard's output shows"]
 
 
-def _old_source_state(entry: Instance | None, seen: Presence) -> tuple[str, str]:
+def _old_source_state(entry: Instance | None, seen: FormerSourceState) -> tuple[str, str]:
     """Return a former source's state and its description. Both are empty if the state is
     unknown.
     """
     if entry is None:
         return "removed", "was removed from the list of instances"
-    if entry.role == REPLICA:
-        return _REJOINED, "has rejoined as a read-only replica"
-    if entry.role == SEEDING:
+    if entry.role == ROLE_REPLICA:
+        return _STATE_REJOINED, "has rejoined as a read-only replica"
+    if entry.role == ROLE_SEEDING:
         return "seeding", "is being rebuilt from a copy"
-    if entry.role != FORMER_SOURCE:
+    if entry.role != ROLE_FORMER_SOURCE:
         return "", ""
     if entry.is_wiped:
         return "wiped", "was wiped, and guards leave it alone"
@@ -269,19 +312,23 @@ def _old_source_state(entry: Instance | None, seen: Presence) -> tuple[str, str]
         return "held", f"waits for an operator: {entry.held}"
     if seen == "down":
         return "down", "is down, and has not rejoined"
-    return (_FENCED, "is fenced: it is read-only, and no replica yet") if seen else ("", "")
+    return (
+        (_STEP_SOURCE_FENCED, "is fenced: it is read-only, and no replica yet")
+        if seen
+        else ("", "")
+    )
 
 
-def _time_text(seconds: float) -> str:
+def _format_time_in_tenths(seconds: float) -> str:
     """Format a Unix time in UTC, with tenths of a second."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-5] + "Z"
 
 
-def _with_time(state: str, seconds: float) -> str:
-    return f"{state}, {_time_text(seconds)}" if seconds else state
+def _append_time_to_state(state: str, seconds: float) -> str:
+    return f"{state}, {_format_time_in_tenths(seconds)}" if seconds else state
 
 
-def _time_in(line: JournalLine | None) -> float:
+def _parse_time_from_state(line: JournalLine | None) -> float:
     """Parse the Unix time that is appended to a journal line's state, as in `lost, TIME`. Return 0
     if the line or the time is missing.
     """

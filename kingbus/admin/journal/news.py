@@ -11,17 +11,17 @@ from typing import Final
 from kingbus.health.released_texts import code_of_journal_warning
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.problems import OTHER
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-LEADER: Final = "leader"
-MEMBER: Final = "member"
-SOURCE: Final = "source"
-REPLICA: Final = "replica"
-PURGE: Final = "purge"
-REPAIR: Final = "repair"
-WARNING: Final = "warning"
+KIND_LEADER: Final = "leader"
+KIND_MEMBER: Final = "member"
+KIND_SOURCE: Final = "source"
+KIND_REPLICA: Final = "replica"
+KIND_PURGE: Final = "purge"
+KIND_REPAIR: Final = "repair"
+KIND_WARNING: Final = "warning"
 
-LINES_A_MINUTE: Final = 4
+SUBJECT_LINES_PER_MINUTE_MAX: Final = 4
 """The most journal lines per minute about one member, source or replica, so that a flapping one
 does not fill the journal.
 """
@@ -29,23 +29,26 @@ PURGE_PAUSE_SECONDS: Final = 600.0
 """The minimum interval between journal lines about purges. Once the reserved disk space
 (`reserve-data-size`) is full, every new binlog file causes a purge.
 """
-FORGET_SECONDS: Final = 3600.0
+FORGET_SUBJECT_AFTER_SECONDS: Final = 3600.0
 """How long the journal remembers a replica or warning that has disappeared. If it appears again
 later, it is reported as new.
 """
-COMBINED_MIN: Final = 5
+COMBINED_REPLICAS_MIN: Final = 5
 """If more than this many replicas change their state in the same way at once, they share one
 journal line.
 """
 TEXT_CHARACTERS_MAX: Final = 500
-_REMOVED: Final = "removed"
-_END: Final = {MEMBER: (_REMOVED, "{} was removed from the cluster"), WARNING: ("over", "")}
+_STATE_REMOVED: Final = "removed"
+_FINAL_STATE_BY_KIND: Final = {
+    KIND_MEMBER: (_STATE_REMOVED, "{} was removed from the cluster"),
+    KIND_WARNING: ("over", ""),
+}
 """For members and warnings, the state and the text of the last journal line once they no longer
 exist. `{}` stands for the member's name.
 """
-_NUMBER: Final = re.compile(r"\d+")
+_DIGITS_PATTERN: Final = re.compile(r"\d+")
 
-Key = tuple[str, str, str]
+JournalSubjectKey = tuple[str, str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,14 +70,18 @@ class Observation:
     """The code of the problem that this state represents, if any."""
 
     @property
-    def key(self) -> Key:
+    def key(self) -> JournalSubjectKey:
         """The key under which the journal tracks this observation's state. Each warning has its own
         key, even if its text changes.
         """
-        code = self.code if self.kind == WARNING else ""
+        code = self.code if self.kind == KIND_WARNING else ""
         # Use the text without its numbers as the key for warnings with the generic code `OTHER`,
         # because a node can have several unrelated ones.
-        return self.kind, self.subject, _NUMBER.sub("#", self.text) if code == OTHER else code
+        return (
+            self.kind,
+            self.subject,
+            _DIGITS_PATTERN.sub("#", self.text) if code == OTHER else code,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,11 +94,11 @@ class _LastReport:
     times: tuple[float, ...] = ()
 
     def is_due(self, now: float) -> bool:
-        if self.observation.kind == LEADER:
+        if self.observation.kind == KIND_LEADER:
             return True
-        if self.observation.kind == PURGE:
+        if self.observation.kind == KIND_PURGE:
             return not any(0 <= now - time < PURGE_PAUSE_SECONDS for time in self.times)
-        return sum(0 <= now - time < 60 for time in self.times) < LINES_A_MINUTE
+        return sum(0 <= now - time < 60 for time in self.times) < SUBJECT_LINES_PER_MINUTE_MAX
 
 
 class ChangeTracker:
@@ -101,16 +108,16 @@ class ChangeTracker:
     """
 
     def __init__(self, lines: Iterable[JournalLine]) -> None:
-        self._reported: dict[Key, _LastReport] = {}
+        self._reported: dict[JournalSubjectKey, _LastReport] = {}
         self._kinds_seen: set[str] = set()
         for line in lines:
             code = line.code
-            if line.kind == WARNING and not code:
+            if line.kind == KIND_WARNING and not code:
                 code = code_of_journal_warning(line.subject, line.text)
             observation = Observation(
                 kind=line.kind, subject=line.subject, state=line.state, text=line.text, code=code
             )
-            self._note(observation, line.time / 1e6)
+            self._remember_reported_state(observation, line.time / 1e6)
 
     def of(
         self,
@@ -128,14 +135,19 @@ class ChangeTracker:
         is_first = kind not in self._kinds_seen
         self._kinds_seen.add(kind)
         found = []
-        for observation in (*observations, *self._ended_subjects(kind, observations, now, silent)):
+        for observation in (
+            *observations,
+            *self._observe_vanished_subjects(kind, observations, now, silent),
+        ):
             last = self._reported.get(observation.key)
             if not observation.state:
                 continue
-            if last is None and (kind == PURGE or (is_first and observation.usual)):
+            if last is None and (kind == KIND_PURGE or (is_first and observation.usual)):
                 self._reported[observation.key] = _LastReport(observation)
             elif last is None or (last.observation.state != observation.state and last.is_due(now)):
-                is_new = kind == MEMBER and (last is None or last.observation.state == _REMOVED)
+                is_new = kind == KIND_MEMBER and (
+                    last is None or last.observation.state == _STATE_REMOVED
+                )
                 joined = f"{observation.subject} has joined the cluster"
                 found.append(
                     replace(observation, text=joined)
@@ -147,21 +159,23 @@ class ChangeTracker:
     def note(self, observations: Iterable[Observation], now: float) -> None:
         """Record that journal lines have been written for these observations."""
         for observation in observations:
-            self._note(observation, now)
+            self._remember_reported_state(observation, now)
 
-    def _note(self, observation: Observation, time: float) -> None:
+    def _remember_reported_state(self, observation: Observation, time: float) -> None:
         last = self._reported.get(observation.key)
         times = (*(last.times if last is not None else ()), time)
-        self._reported[observation.key] = _LastReport(observation, times[-LINES_A_MINUTE:])
+        self._reported[observation.key] = _LastReport(
+            observation, times[-SUBJECT_LINES_PER_MINUTE_MAX:]
+        )
 
-    def _ended_subjects(
+    def _observe_vanished_subjects(
         self, kind: str, observations: Sequence[Observation], now: float, silent: Container[str]
     ) -> Iterator[Observation]:
         """Yield observations for warnings that no longer apply, and for members that were
         removed.
         """
         present = {observation.key for observation in observations}
-        state, text = _END.get(kind, ("", ""))
+        state, text = _FINAL_STATE_BY_KIND.get(kind, ("", ""))
         for key, last in list(self._reported.items()):
             if (
                 key in present
@@ -170,14 +184,14 @@ class ChangeTracker:
             ):
                 continue
             if state and last.observation.state != state:
-                code = last.observation.code if kind == WARNING else ""
+                code = last.observation.code if kind == KIND_WARNING else ""
                 ended = text.format(last.observation.subject) or last.observation.text
                 yield replace(last.observation, state=state, text=ended, code=code)
-            elif not last.times or now - last.times[-1] > FORGET_SECONDS:
+            elif not last.times or now - last.times[-1] > FORGET_SUBJECT_AFTER_SECONDS:
                 del self._reported[key]
 
 
-def lines_of(
+def build_journal_lines(
     observations: Iterable[Observation], after: int, now: float, *, with_codes: bool = True
 ) -> list[JournalLine]:
     """Build the journal lines for these observations. `after` is the last line's time in
@@ -190,10 +204,10 @@ def lines_of(
             JournalLine(
                 time=after,
                 kind=observation.kind,
-                subject=plain(observation.subject, TEXT_CHARACTERS_MAX),
+                subject=escape_and_truncate(observation.subject, TEXT_CHARACTERS_MAX),
                 state=observation.state,
-                text=plain(observation.text, TEXT_CHARACTERS_MAX),
-                code=plain(observation.code) if with_codes else "",
+                text=escape_and_truncate(observation.text, TEXT_CHARACTERS_MAX),
+                code=escape_and_truncate(observation.code) if with_codes else "",
             )
         )
     return lines
@@ -203,14 +217,17 @@ def _combine_replicas(observations: Iterable[Observation]) -> Iterator[Observati
     """Combine the observations of many replicas that connect or disconnect at once."""
     alike: defaultdict[str, list[Observation]] = defaultdict(list)
     for observation in observations:
-        if observation.kind == REPLICA:
+        if observation.kind == KIND_REPLICA:
             alike[observation.state].append(observation)
         else:
             yield observation
     for state, some in alike.items():
-        if len(some) <= COMBINED_MIN:
+        if len(some) <= COMBINED_REPLICAS_MIN:
             yield from some
             continue
-        names = ", ".join(each.name or each.subject for each in some[:COMBINED_MIN])
-        text = f"{len(some)} replicas are {state}: {names} and {len(some) - COMBINED_MIN} more"
-        yield Observation(kind=REPLICA, subject="", state=state, text=text, code=some[0].code)
+        names = ", ".join(each.name or each.subject for each in some[:COMBINED_REPLICAS_MIN])
+        text = (
+            f"{len(some)} replicas are {state}: {names} and "
+            f"{len(some) - COMBINED_REPLICAS_MIN} more"
+        )
+        yield Observation(kind=KIND_REPLICA, subject="", state=state, text=text, code=some[0].code)

@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from kingbus.admin.journal.news import (
-    LEADER,
-    MEMBER,
-    PURGE,
-    REPLICA,
-    SOURCE,
-    WARNING,
-    Key,
+    KIND_LEADER,
+    KIND_MEMBER,
+    KIND_PURGE,
+    KIND_REPLICA,
+    KIND_SOURCE,
+    KIND_WARNING,
+    JournalSubjectKey,
     Observation,
 )
 from kingbus.api_types import ArchiveData
@@ -28,13 +28,21 @@ if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
     from kingbus.source.status import ReceiverStatus
 
-AWAY_SECONDS: Final = 15.0
+REPLICA_AWAY_AFTER_SECONDS: Final = 15.0
 """A replica counts as disconnected once no node has reported it for this long. This must be longer
 than the 5 s between the nodes' reports of their replicas.
 """
-_WHY: Final = {"refused": " with error 1236", "cut off": ": a file that it needs was purged"}
-_OF_OTHER_KINDS: Final = frozenset(
-    {"no-majority", "no-leader", "member-down", *replica_states.CODES.values()}
+_REPLICA_STATE_EXPLANATIONS: Final = {
+    "refused": " with error 1236",
+    "cut off": ": a file that it needs was purged",
+}
+_CODES_WITHOUT_WARNING_LINE: Final = frozenset(
+    {
+        "no-majority",
+        "no-leader",
+        "member-down",
+        *replica_states.PROBLEM_CODE_BY_REPLICA_STATE.values(),
+    }
     | {"source-stopped", "source-unreachable", "source-error"}
     | {"source-password", "source-privilege", "source-purged"}
 )
@@ -49,7 +57,7 @@ def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Observation]:
     if own is not None:
         text = f"{own.name} leads in term {status.term}"
         state = f"{own.name}, term {status.term}"
-        yield Observation(kind=LEADER, subject="", state=state, text=text, usual=False)
+        yield Observation(kind=KIND_LEADER, subject="", state=state, text=text, usual=False)
 
 
 def members(
@@ -64,7 +72,7 @@ def members(
         is_up = member.id in status.up
         is_awaited = member.learner and not is_up and member.id not in announced
         yield Observation(
-            kind=MEMBER,
+            kind=KIND_MEMBER,
             subject=member.name,
             state="" if is_awaited else "up" if is_up else "down",
             text=f"{member.name} is {'up' if is_up else 'down'}",
@@ -94,11 +102,11 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
     text = _channel_prefix(channel) + text
     code = {"stopped": "source-stopped", "error": receiver.error_code}.get(found, "")
     yield Observation(
-        kind=SOURCE, subject=channel, state=found, text=text, usual=found != "error", code=code
+        kind=KIND_SOURCE, subject=channel, state=found, text=text, usual=found != "error", code=code
     )
 
 
-def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
+def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
     """Describe the commits that the source confirmed without a semi-sync acknowledgement.
 
     The state contains the source's counter, so the next leader adds a line only if the counter has
@@ -106,7 +114,7 @@ def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
     """
     last = receiver.lapse
     return Observation(
-        kind=SOURCE,
+        kind=KIND_SOURCE,
         subject=f"semi-sync {channel}".rstrip(),
         state=f"{last.total} unacknowledged, {last.address}" if last else "",
         text=f"{_channel_prefix(channel)}{last}" if last else "",
@@ -120,7 +128,7 @@ def purged(channel: str, state: RelayState) -> Iterator[Observation]:
     if state.files:
         first = state.files[0].served_name
         text = f"{_channel_prefix(channel)}binlog files before {first} were purged"
-        yield Observation(kind=PURGE, subject=channel, state=first, text=text)
+        yield Observation(kind=KIND_PURGE, subject=channel, state=first, text=text)
 
 
 def _channel_prefix(channel: str) -> str:
@@ -140,18 +148,20 @@ def replicas(
         if channel is None:
             continue
         name = shown.named(need.host, need.replica, channel)
-        is_purged = replica.is_cut_off and not replica_states.is_archived(channel, archive)
-        state = replica_states.by_cause(need.refusal, is_purged=is_purged)
-        if state == "away" and need.seen_seconds_ago <= AWAY_SECONDS:
+        is_purged = replica.is_cut_off and not replica_states.does_archive_serve_channel(
+            channel, archive
+        )
+        state = replica_states.state_from_absence_cause(need.refusal, is_purged=is_purged)
+        if state == "away" and need.seen_seconds_ago <= REPLICA_AWAY_AFTER_SECONDS:
             state = "attached"
         yield Observation(
-            kind=REPLICA,
+            kind=KIND_REPLICA,
             subject=f"{need.replica} {channel}".rstrip(),
             name=name,
             state=state,
-            text=f"replica {name} is {state}{_WHY.get(state, '')}",
-            usual=state not in _WHY,
-            code=replica_states.CODES.get(state, ""),
+            text=f"replica {name} is {state}{_REPLICA_STATE_EXPLANATIONS.get(state, '')}",
+            usual=state not in _REPLICA_STATE_EXPLANATIONS,
+            code=replica_states.PROBLEM_CODE_BY_REPLICA_STATE.get(state, ""),
         )
 
 
@@ -161,20 +171,20 @@ def problems(findings: Sequence[Finding]) -> list[Observation]:
 
     Replicas with the same problem share one line.
     """
-    found: dict[Key, Observation] = {}
+    found: dict[JournalSubjectKey, Observation] = {}
     for each in group_findings(each for each in findings if each.plural):
-        if each.code not in _OF_OTHER_KINDS:
-            observation = replace(_of_problem(each), subject="replicas")
+        if each.code not in _CODES_WITHOUT_WARNING_LINE:
+            observation = replace(_problem_to_observation(each), subject="replicas")
             found.setdefault(observation.key, observation)
     for each in findings:
-        if not each.plural and each.code not in _OF_OTHER_KINDS:
-            found.setdefault(_of_problem(each).key, _of_problem(each))
+        if not each.plural and each.code not in _CODES_WITHOUT_WARNING_LINE:
+            found.setdefault(_problem_to_observation(each).key, _problem_to_observation(each))
     return list(found.values())
 
 
-def _of_problem(found: Finding) -> Observation:
+def _problem_to_observation(found: Finding) -> Observation:
     return Observation(
-        kind=WARNING,
+        kind=KIND_WARNING,
         subject=found.subject,
         state="on",
         text=found.text,

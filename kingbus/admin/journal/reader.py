@@ -13,7 +13,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.relay.relays import Relays
-from kingbus.state.journal import LINES_MAX
+from kingbus.state.journal import JOURNAL_LINES_MAX
 
 
 class JournalReader:
@@ -36,7 +36,7 @@ class JournalReader:
     def events(
         self,
         after: Annotated[int, Query(ge=0)] = 0,
-        limit: Annotated[int, Query(ge=1, le=LINES_MAX)] = LINES_MAX,
+        limit: Annotated[int, Query(ge=1, le=JOURNAL_LINES_MAX)] = JOURNAL_LINES_MAX,
     ) -> list[replies.JournalData]:
         return lines(self._relays.state.journal, after=after, limit=limit)
 

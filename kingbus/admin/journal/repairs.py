@@ -10,18 +10,18 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.journal.news import REPAIR, Observation
+from kingbus.admin.journal.news import KIND_REPAIR, Observation
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "repaired"
-WAITING_MAX: Final = 16
-RETRY_SECONDS: Final = 2.0
+REPAIR_REPORT_RPC_METHOD: Final = "repaired"
+QUEUED_REPAIR_REPORTS_MAX: Final = 16
+REPAIR_REPORT_RETRY_SECONDS: Final = 2.0
 
 
-class Repairs:
+class RepairReporter:
     """Sends this member's reports of repairs, and collects all of them on the leader.
 
     Run `run` in the member's nursery. The leader's journal calls `take`.
@@ -30,9 +30,9 @@ class Repairs:
     def __init__(self, node: RaftDriver, transport: Transport) -> None:
         self._node = node
         self._transport = transport
-        self._sender, self._unsent = trio.open_memory_channel[str](WAITING_MAX)
-        self._heard: deque[Observation] = deque(maxlen=WAITING_MAX)
-        transport.register(CALL_METHOD, self._handle_call)
+        self._sender, self._unsent = trio.open_memory_channel[str](QUEUED_REPAIR_REPORTS_MAX)
+        self._heard: deque[Observation] = deque(maxlen=QUEUED_REPAIR_REPORTS_MAX)
+        transport.register(REPAIR_REPORT_RPC_METHOD, self._receive_repair_report)
 
     def record(self, text: str) -> None:
         """Queue a report of a repair for the cluster's journal, unless the queue is full. `text` is
@@ -48,25 +48,27 @@ class Repairs:
     async def run(self) -> None:
         """Send the reports to the leader, until cancelled."""
         async for text in self._unsent:
-            while not await self._send(text.encode()):  # noqa: ASYNC110 - a retry
-                await trio.sleep(RETRY_SECONDS)
+            while not await self._send_report_to_leader(text.encode()):  # noqa: ASYNC110 - a retry
+                await trio.sleep(REPAIR_REPORT_RETRY_SECONDS)
 
-    async def _send(self, body: bytes) -> bool:
+    async def _send_report_to_leader(self, body: bytes) -> bool:
         leader = self._node.status().leader_id
         try:
             if leader != self._node.member_id:
-                return (await self._transport.call(leader, CALL_METHOD, body)).status == 200
-            await self._handle_call(leader, body)
+                return (
+                    await self._transport.call(leader, REPAIR_REPORT_RPC_METHOD, body)
+                ).status == 200
+            await self._receive_repair_report(leader, body)
         except KingbusError:
             return False
         return True
 
-    async def _handle_call(self, caller: int, body: bytes) -> bytes:
+    async def _receive_repair_report(self, caller: int, body: bytes) -> bytes:
         member = self._node.cluster.get(caller)
         if member is None or not self._node.leadership.is_ready:
             raise CallRefusedError(503, "this member does not keep the journal")
         text = f"{member.name} {body.decode(errors='replace')}"
         self._heard.append(
-            Observation(kind=REPAIR, subject=member.name, state="repaired", text=text)
+            Observation(kind=KIND_REPAIR, subject=member.name, state="repaired", text=text)
         )
         return b""

@@ -16,8 +16,8 @@ import trio
 from kingbus.admin.api import replies
 from kingbus.admin.journal.reader import lines
 from kingbus.backoff import Backoff
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST
-from kingbus.inputs.reasons import connection_failure
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
+from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
 from kingbus.node.leadership import Leadership
 from kingbus.problems import OTHER, Problem
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
     from kingbus.security.secrets import Secret
 
-POLL_SECONDS: Final = 1.0
-RESEND_SECONDS: Final = 60.0
-ANSWER_SECONDS_MAX: Final = 10.0
+JOURNAL_POLL_SECONDS: Final = 1.0
+NEW_LEADER_RESEND_SECONDS: Final = 60.0
+WEBHOOK_REPLY_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS_MAX: Final = 60.0
 EVENTS_PER_POST: Final = 100
 
@@ -84,9 +84,9 @@ class Webhook:
 
         token = f"Bearer {self._token.reveal()}".strip().encode() if self._token else b""
         headers = {b"authorization": token} if token else {}
-        context = await trio.to_thread.run_sync(_tls_context)
+        context = await trio.to_thread.run_sync(_create_webhook_tls_context)
         async with httpx.AsyncClient(
-            timeout=ANSWER_SECONDS_MAX, headers=headers, verify=context
+            timeout=WEBHOOK_REPLY_SECONDS_MAX, headers=headers, verify=context
         ) as client:
             while True:
                 term = await self._leadership.wait_ready()
@@ -96,12 +96,12 @@ class Webhook:
                 self._problem = ""
 
     async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
-        sent = int((self._clock() - RESEND_SECONDS) * 1e6)
-        backoff = Backoff(2 * POLL_SECONDS, RETRY_SECONDS_MAX)
+        sent = int((self._clock() - NEW_LEADER_RESEND_SECONDS) * 1e6)
+        backoff = Backoff(2 * JOURNAL_POLL_SECONDS, RETRY_SECONDS_MAX)
         while self._leadership.term == term:
             held = self._state().journal
             waiting = [line for line in held if line.time > sent][:EVENTS_PER_POST]
-            if waiting and await self._post(
+            if waiting and await self._post_events(
                 client, lines(waiting, after=sent, limit=EVENTS_PER_POST)
             ):
                 sent = waiting[-1].time
@@ -109,10 +109,12 @@ class Webhook:
                 continue
             if not waiting:
                 backoff.reset()
-            with trio.move_on_after(backoff.next() if waiting else POLL_SECONDS):
+            with trio.move_on_after(backoff.next() if waiting else JOURNAL_POLL_SECONDS):
                 await self._leadership.wait_lost(term)
 
-    async def _post(self, client: "httpx.AsyncClient", events: list[replies.JournalData]) -> bool:
+    async def _post_events(
+        self, client: "httpx.AsyncClient", events: list[replies.JournalData]
+    ) -> bool:
         import httpx
 
         body = {"cluster_id": self._cluster_id, "events": [each.model_dump() for each in events]}
@@ -123,9 +125,9 @@ class Webhook:
         except httpx.LocalProtocolError:
             problem = "the token has unprintable characters"
         except UnicodeError:
-            problem = IMPOSSIBLE_HOST
+            problem = INVALID_HOST_MESSAGE
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            problem = connection_failure(error)
+            problem = describe_connection_failure(error)
         if problem and problem != self._problem:
             _log.warning("events are not delivered", url=self._origin, reason=problem)
         elif self._problem and not problem:
@@ -134,7 +136,7 @@ class Webhook:
         return not problem
 
 
-def _tls_context() -> ssl.SSLContext:
+def _create_webhook_tls_context() -> ssl.SSLContext:
     """Create a TLS context that trusts the system's certificate authorities. This call blocks.
 
     The authorities that httpx ships would not include a company's own.

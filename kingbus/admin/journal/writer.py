@@ -11,34 +11,34 @@ from kingbus.admin.common.proposals import propose
 from kingbus.admin.journal import observations
 from kingbus.admin.journal.failovers import PromotionJournal
 from kingbus.admin.journal.news import (
-    LEADER,
-    MEMBER,
-    PURGE,
-    REPLICA,
-    SOURCE,
-    WARNING,
+    KIND_LEADER,
+    KIND_MEMBER,
+    KIND_PURGE,
+    KIND_REPLICA,
+    KIND_SOURCE,
+    KIND_WARNING,
     ChangeTracker,
     Observation,
-    lines_of,
+    build_journal_lines,
 )
-from kingbus.admin.status.examiner import Examiner
-from kingbus.beat import next_beat
+from kingbus.admin.status.examiner import ClusterHealthChecker
+from kingbus.beat import next_aligned_time
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JournalLines
 from kingbus.relay.relays import Relays
-from kingbus.state.command import CODES_VERSION, INSTANCES_VERSION, JOURNAL_VERSION
+from kingbus.state.command import INSTANCES_VERSION, JOURNAL_VERSION, PROBLEM_CODES_VERSION
 from kingbus.state.instances import instances_of
 
 if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
 
-POLL_SECONDS: Final = 1.0
-REPLICAS_SECONDS: Final = 5.0
-WARNINGS_SECONDS: Final = 30.0
+CLUSTER_POLL_SECONDS: Final = 1.0
+REPLICA_CHECK_INTERVAL_SECONDS: Final = 5.0
+WARNING_CHECK_INTERVAL_SECONDS: Final = 30.0
 """The interval between checks for warnings. It is long because each check queries all members."""
-SETTLE_SECONDS: Final = 5.0
+NEW_LEADER_GRACE_SECONDS: Final = 5.0
 """A new leader writes no warnings to the journal for this long, because it is still connecting to
 the source, and the failover processes (guards) are still connecting to it.
 """
@@ -46,7 +46,7 @@ the source, and the failover processes (guards) are still connecting to it.
 _log = get_logger("journal")
 
 
-class Journal:
+class JournalWriter:
     """Observes the cluster and writes the changes to the journal.
 
     `channels` returns all channels by name, and `seen` returns the replicas that any member has
@@ -60,7 +60,7 @@ class Journal:
         relays: Relays,
         channels: Callable[[], Mapping[str, Channel]],
         seen: Callable[[], Sequence["SeenReplica"]],
-        examiner: Examiner,
+        examiner: ClusterHealthChecker,
         repairs: Callable[[], Sequence[Observation]] = tuple,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -79,44 +79,52 @@ class Journal:
             term = await leadership.wait_ready()
             news = ChangeTracker(self._relays.state.journal)
             next_replicas = trio.current_time()
-            next_warnings = next_replicas + SETTLE_SECONDS
+            next_warnings = next_replicas + NEW_LEADER_GRACE_SECONDS
             while leadership.term == term:
                 now = trio.current_time()
-                if self._version >= JOURNAL_VERSION:
+                if self._lowest_member_version >= JOURNAL_VERSION:
                     found = [*self._of_cluster(news), *self._repairs()]
                     if now >= next_replicas:
-                        next_replicas = now + REPLICAS_SECONDS
-                        found += await self._of_replicas(news)
+                        next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
+                        found += await self._find_replica_changes(news)
                     if now >= next_warnings:
-                        next_warnings = now + WARNINGS_SECONDS
-                        found += await self._warnings(news)
-                    if found and not await self._store(news, found):
+                        next_warnings = now + WARNING_CHECK_INTERVAL_SECONDS
+                        found += await self._find_warning_changes(news)
+                    if found and not await self._replicate_journal_lines(news, found):
                         break
-                with trio.move_on_at(next_beat(POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_time(CLUSTER_POLL_SECONDS)):
                     await leadership.wait_lost(term)
 
     @property
-    def _version(self) -> int:
+    def _lowest_member_version(self) -> int:
         members = (member.id for member in self._node.cluster)
         return self._relays.state.lowest_version(members)
 
     def _of_cluster(self, news: ChangeTracker) -> Iterator[Observation]:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
         channels = self._channels().items()
-        yield from news.of(LEADER, list(observations.leader(cluster, status)), now)
+        yield from news.of(KIND_LEADER, list(observations.leader(cluster, status)), now)
         yield from news.of(
-            MEMBER, list(observations.members(cluster, status, self._relays.state.members)), now
+            KIND_MEMBER,
+            list(observations.members(cluster, status, self._relays.state.members)),
+            now,
         )
-        sources = [found for name, each in channels for found in self._of_source(name, each, now)]
-        yield from news.of(SOURCE, sources, now)
+        sources = [
+            found
+            for name, each in channels
+            for found in self._observe_channel_source(name, each, now)
+        ]
+        yield from news.of(KIND_SOURCE, sources, now)
         purges = [
             observation
             for name, each in channels
             for observation in observations.purged(name, each.relay.state)
         ]
-        yield from news.of(PURGE, purges, now)
+        yield from news.of(KIND_PURGE, purges, now)
 
-    def _of_source(self, name: str, channel: Channel, now: float) -> Iterator[Observation]:
+    def _observe_channel_source(
+        self, name: str, channel: Channel, now: float
+    ) -> Iterator[Observation]:
         """Yield journal observations about a channel's source, its promotions and its former
         sources, in chronological order.
         """
@@ -125,41 +133,47 @@ class Journal:
         pulling = list(observations.source(name, state, receiver))
         story = PromotionJournal(name, self._relays.state.journal, now)
         promotions = evidence.latest()
-        yield from story.of_promotions(promotions, pulling, receiver.address)
-        yield observations.lapse(name, receiver)
+        yield from story.observe_promotion_steps(promotions, pulling, receiver.address)
+        yield observations.observe_semi_sync_lapse(name, receiver)
         yield from story.rewinds(evidence.rewinds)
-        is_recorded = self._version >= INSTANCES_VERSION
+        is_recorded = self._lowest_member_version >= INSTANCES_VERSION
         if state.choice and is_recorded and promotions and not story.waits(promotions[-1]):
             entries = instances_of(state.choice, state.source_config)
             presence = source.guards.former_sources()
-            yield from story.old_sources(state.choice.promotion, entries, presence)
+            yield from story.observe_old_sources(state.choice.promotion, entries, presence)
 
-    async def _of_replicas(self, news: ChangeTracker) -> list[Observation]:
+    async def _find_replica_changes(self, news: ChangeTracker) -> list[Observation]:
         seen = self._seen()
         needs_archive = any(replica.is_cut_off for replica in seen)
         archive = await self._examiner.archive() if needs_archive else None
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
-        return news.of(REPLICA, list(observations.replicas(seen, names, archive)), self._clock())
+        return news.of(
+            KIND_REPLICA, list(observations.replicas(seen, names, archive)), self._clock()
+        )
 
-    async def _warnings(self, news: ChangeTracker) -> list[Observation]:
+    async def _find_warning_changes(self, news: ChangeTracker) -> list[Observation]:
         examination = await self._examiner.examine()
         status = examination.report["cluster_status"]
         silent = {each["name"] for each in status["members"] if each["problem"]} if status else ()
         found = observations.problems(examination.findings)
-        return news.of(WARNING, found, self._clock(), silent=silent)
+        return news.of(KIND_WARNING, found, self._clock(), silent=silent)
 
-    async def _store(self, news: ChangeTracker, found: Sequence[Observation]) -> bool:
+    async def _replicate_journal_lines(
+        self, news: ChangeTracker, found: Sequence[Observation]
+    ) -> bool:
         """Replicate the journal lines. Return False if that fails, in which case the next check
         tries again.
         """
         state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0
-        lines = lines_of(found, last, now, with_codes=self._version >= CODES_VERSION)
+        lines = build_journal_lines(
+            found, last, now, with_codes=self._lowest_member_version >= PROBLEM_CODES_VERSION
+        )
         try:
             await propose(self._node, state, Command(journal=JournalLines(lines=lines)))
         except KingbusError as error:
             _log.debug("the journal is not replicated now", reason=str(error))
-            await trio.sleep(POLL_SECONDS)
+            await trio.sleep(CLUSTER_POLL_SECONDS)
             return False
         news.note(found, now)
         return True

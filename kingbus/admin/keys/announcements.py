@@ -7,7 +7,7 @@ from kingbus.relay.relays import Relays
 from kingbus.security.secrets import ClusterSecret
 
 
-class Announcements:
+class KeyAnnouncements:
     """Proposes commands about keys and certificates. Each method returns once this node has applied
     the command.
     """
@@ -20,17 +20,17 @@ class Announcements:
         """Record in the Raft log which cluster key is in use, by its id and a check value. If
         several nodes propose a key, the first in the log wins.
         """
-        await self._propose(Command(cluster_key=secret.announce()))
+        await self._propose_and_wait(Command(cluster_key=secret.announce()))
 
     async def announce_certificate(self, made: ServerCertificate) -> None:
         """Store the TLS certificate for the replica ports of all nodes in the Raft log. Of several
         certificates with the same number, the first in the log wins.
         """
-        await self._propose(Command(server_certificate=made))
+        await self._propose_and_wait(Command(server_certificate=made))
 
     async def require_peer_tls(self) -> None:
         """Propose that from now on members must have certificates."""
-        await self._propose(Command(peer_tls=PeerTls(required=True)))
+        await self._propose_and_wait(Command(peer_tls=PeerTls(required=True)))
 
-    async def _propose(self, command: Command) -> None:
+    async def _propose_and_wait(self, command: Command) -> None:
         await propose(self._node, self._relays.state, command)

@@ -20,17 +20,17 @@ from kingbus.pb.command_pb2 import ClusterKey, IssuedCertificates
 from kingbus.security.authority import Authority, ClientKey, Lineage
 from kingbus.security.revocations import Revocations
 
-ISSUED_MAX: Final = 1000
+CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
 """The most client names that may have valid certificates. The limit exists because each name adds
 up to 75 bytes to every stored copy of the cluster's state.
 """
-CHANGES_MAX: Final = 2
+CA_ROTATIONS_MAX: Final = 2
 """A client certificate is no longer valid after this many rotations of the cluster's certificate
 authority, unless an operator's CA file still names the old authority.
 """
 
 
-async def present_lineage(keys: KeyDistribution) -> Lineage:
+async def wait_for_ca_lineage(keys: KeyDistribution) -> Lineage:
     """Return the current certificate authority and its predecessors. Raises UnavailableError."""
     await keys.wait()
     lineage = keys.lineage
@@ -38,17 +38,17 @@ async def present_lineage(keys: KeyDistribution) -> Lineage:
     return lineage
 
 
-def issue(
+def issue_client_certificate(
     authority: Authority, revoked: Revocations, request: schema.IssueCertificate
 ) -> dict[str, Any]:
     """Issue a certificate for a client, even if earlier ones with its name were revoked.
 
     Raises BadRequestError for an unusable key.
     """
-    key = _client_key(request.public_key)
+    key = _parse_client_public_key(request.public_key)
     now = datetime.now(UTC)
     until = now + timedelta(seconds=request.ttl)
-    issued = max(now, datetime.fromtimestamp(revoked.next_issue(request.name), UTC))
+    issued = max(now, datetime.fromtimestamp(revoked.earliest_valid_issue_time(request.name), UTC))
     prefix = revoked.serial_prefixes.get(request.name, 0)
     certificate = authority.issue_client(
         request.name, key, now=issued, until=until, serial_prefix=prefix
@@ -60,7 +60,7 @@ def issue(
     ).model_dump()
 
 
-def _client_key(pem: str) -> ClientKey:
+def _parse_client_public_key(pem: str) -> ClientKey:
     try:
         key = load_pem_public_key(pem.encode())
     except ValueError:
@@ -70,15 +70,15 @@ def _client_key(pem: str) -> ClientKey:
     return key
 
 
-def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
+def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> None:
     """Record that a certificate was issued to `name`. Raises ConflictError if there are too many
     names.
     """
     now = int(time.time())
     others = [each for each in announced.issued if each.name != name and each.expires > now]
-    if len(others) >= ISSUED_MAX:
+    if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
         raise ConflictError(
-            f"{ISSUED_MAX} other names have valid certificates, which is the limit",
+            f"{CERTIFIED_CLIENT_NAMES_MAX} other names have valid certificates, which is the limit",
             hint="certificates with a shorter --ttl expire sooner; to list them: kingbus ca issued",
         )
     # An earlier certificate from this authority may expire later than the new one, so keep the
@@ -89,7 +89,7 @@ def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
     announced.issued.extend([*others, IssuedCertificates(name=name, expires=expires)])
 
 
-def note_change(announced: ClusterKey) -> None:
+def record_ca_rotation(announced: ClusterKey) -> None:
     """Record that the authority was rotated, and forget the certificates that the rotation has
     invalidated.
     """
@@ -97,7 +97,7 @@ def note_change(announced: ClusterKey) -> None:
         revoked.changes += 1
     for issued in announced.issued:
         issued.changes += 1
-    left = [each for each in announced.issued if each.changes < CHANGES_MAX]
+    left = [each for each in announced.issued if each.changes < CA_ROTATIONS_MAX]
     del announced.issued[:]
     announced.issued.extend(left)
 
@@ -106,12 +106,12 @@ def invalid_after_next_rotation(announced: ClusterKey) -> list[str]:
     """Return the names whose certificates are valid now, but that the next rotation would
     invalidate.
     """
-    changes, now = CHANGES_MAX - 1 - bool(announced.former_id), time.time()
+    changes, now = CA_ROTATIONS_MAX - 1 - bool(announced.former_id), time.time()
     issued = (each for each in announced.issued if each.expires > now)
     return sorted(each.name for each in issued if each.changes == changes)
 
 
-def client_certificates(announced: ClusterKey | None) -> list[replies.ClientCertificateData]:
+def list_client_certificates(announced: ClusterKey | None) -> list[replies.ClientCertificateData]:
     """List the names that have valid or revoked client certificates."""
     if announced is None:
         return []

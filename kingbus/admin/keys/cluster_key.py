@@ -25,18 +25,18 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.security.authority import FormerAuthority, Lineage, Trust
 from kingbus.security.secrets import ClusterSecret, KeyNotKeptError, SecretError, WrongKeyError
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")
 
-CALL_METHOD = "cluster-key"
-_CALL_SECONDS_MAX = 3.0
+CLUSTER_KEY_RPC_METHOD = "cluster-key"
+_KEY_REQUEST_SECONDS_MAX = 3.0
 # This limits the wait for the cluster key. The first leader of a new cluster announces the key
 # within seconds.
-WAIT_SECONDS_MAX = 5.0
+KEY_WAIT_SECONDS_MAX = 5.0
 
 
 class KeyDistribution:
@@ -133,7 +133,7 @@ class KeyDistribution:
         time.
         """
         self.is_needed = True
-        with trio.move_on_after(WAIT_SECONDS_MAX):
+        with trio.move_on_after(KEY_WAIT_SECONDS_MAX):
             while (secret := self.secret) is None:
                 await self._known.wait()
             return secret
@@ -161,7 +161,7 @@ class KeyDistribution:
             return
         try:
             self._secret = await self._read()
-            if announced is not None and not self._is_former(announced):
+            if announced is not None and not self._may_be_outdated_announcement(announced):
                 await self._take(self._secret.taken(announced), announced)
         except SecretError as error:
             if self._configured is not None and isinstance(error, WrongKeyError):
@@ -175,9 +175,9 @@ class KeyDistribution:
             _log.error("the cluster's new key is not used yet", reason=str(error))
             # Keep using the former key. Store a copy of the log's key record, so that the next
             # `step` sees a different object and tries again to save the new key.
-            self._verified = copy_of(announced)
+            self._verified = copy_protobuf_message(announced)
 
-    async def read_again(self) -> None:
+    async def reload_key_file(self) -> None:
         """Reread `cluster-key-file` to pick up further keys. After a SecretError nothing has
         changed.
         """
@@ -187,7 +187,7 @@ class KeyDistribution:
         # Keep using the key that the Raft log names, even if it is no longer in the file.
         self._secret = read.chosen(self._secret.key_id) or self._secret
 
-    async def next_key(self) -> ClusterSecret:
+    async def prepare_next_key(self) -> ClusterSecret:
         """Return the key to rotate to: the first key in `cluster-key-file`, or else a newly
         generated and stored key.
         """
@@ -209,9 +209,9 @@ class KeyDistribution:
         announced = self._state().cluster_key
         if announced is None:
             if self._node.leadership.is_ready:
-                await self._create_and_announce()
+                await self._create_and_announce_key()
             return
-        if self._verified is announced or self._is_former(announced):
+        if self._verified is announced or self._may_be_outdated_announcement(announced):
             return
         secret = self._secret
         if secret is not None:
@@ -224,7 +224,7 @@ class KeyDistribution:
         if secret is not None:
             await self._take(secret, announced)
 
-    def _is_former(self, announced: ClusterKey) -> bool:
+    def _may_be_outdated_announcement(self, announced: ClusterKey) -> bool:
         """Return whether the key that the Raft log names may be outdated, because this node is
         still applying old entries.
 
@@ -274,7 +274,7 @@ class KeyDistribution:
     def _wrong_key_error(self, error: SecretError) -> WrongKeyError:
         return WrongKeyError(f"cluster-key-file {self._configured}: {error}")
 
-    async def _create_and_announce(self) -> None:
+    async def _create_and_announce_key(self) -> None:
         if self._secret is None:
             secret = ClusterSecret.generate()
             # Store the key before announcing it, because everything encrypted with it must stay
@@ -292,7 +292,7 @@ class KeyDistribution:
         for member_id in others:
             try:
                 reply = await self._transport.call(
-                    member_id, CALL_METHOD, timeout=_CALL_SECONDS_MAX
+                    member_id, CLUSTER_KEY_RPC_METHOD, timeout=_KEY_REQUEST_SECONDS_MAX
                 )
                 if reply.status != 200:
                     continue

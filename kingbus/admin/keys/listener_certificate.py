@@ -23,10 +23,10 @@ from kingbus.state.relay_state import RelayState
 
 _log = get_logger("admin")
 
-VERSION_NEEDED = version_needed(Command(server_certificate=ServerCertificate()))
+SERVER_CERTIFICATE_VERSION = version_needed(Command(server_certificate=ServerCertificate()))
 
 
-class Listeners(Protocol):
+class CertificateConsumer(Protocol):
     """The interface to all of this node's listeners for clients."""
 
     async def show(self, made: GeneratedCertificate) -> None:
@@ -49,7 +49,7 @@ class ListenerCertificate:
         state: Callable[[], RelayState],
         lowest_version: Callable[[], int],
         announce: Callable[[ServerCertificate], Awaitable[None]],
-        listeners: Listeners,
+        listeners: CertificateConsumer,
         runner: Runner,
     ) -> None:
         self._node = node
@@ -68,7 +68,7 @@ class ListenerCertificate:
         """
         await self._take()
         if self._shown is None:
-            await self._use(await self._runner(GeneratedCertificate.make, _now()))
+            await self._use(await self._runner(GeneratedCertificate.make, _utc_now()))
 
     async def step(self) -> None:
         """On the leader, store, re-encrypt or renew the cluster's TLS certificate for the replica
@@ -78,7 +78,7 @@ class ListenerCertificate:
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
-        if self._lowest_version() < VERSION_NEEDED:
+        if self._lowest_version() < SERVER_CERTIFICATE_VERSION:
             # Do not store the certificate while any node runs a version that does not understand
             # the command.
             return
@@ -87,8 +87,8 @@ class ListenerCertificate:
             _log.info("the cluster has a certificate for its listeners")
         elif self._taken is not None and self._taken.key.key_id != secret.key_id:
             await self._announce(replace(shown, number=shown.number + 1).sealed(secret))
-        elif self._taken is not None and shown.is_due(_now()):
-            renewed = await self._runner(shown.renewed, _now())
+        elif self._taken is not None and shown.is_due(_utc_now()):
+            renewed = await self._runner(shown.renewed, _utc_now())
             await self._announce(renewed.sealed(secret))
             _log.info("the certificate of the listeners was renewed", number=renewed.number)
         await self._take()
@@ -114,5 +114,5 @@ class ListenerCertificate:
         self._shown = made
 
 
-def _now() -> datetime:
+def _utc_now() -> datetime:
     return datetime.now(UTC)

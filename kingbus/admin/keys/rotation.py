@@ -28,12 +28,12 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import (
-    CHANGES_MAX,
-    client_certificates,
+    CA_ROTATIONS_MAX,
     invalid_after_next_rotation,
-    issue,
-    note_change,
-    note_issued,
+    issue_client_certificate,
+    list_client_certificates,
+    record_ca_rotation,
+    record_issued_certificate,
 )
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.log import get_logger
@@ -52,9 +52,9 @@ from kingbus.relay.relays import Relays
 from kingbus.security.authority import Authority, Trust
 from kingbus.security.revocations import Revocations
 from kingbus.state.command import version_needed
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import and_more, shell_arguments
+from kingbus.texts import and_more_suffix, format_shell_arguments
 
 _log = get_logger("admin")
 
@@ -67,7 +67,7 @@ have.
 SERIAL_PREFIX_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
-FORMER_MAX: Final = 4
+FORMER_AUTHORITIES_MAX: Final = 4
 """How many former certificate authorities are kept for clients that still trust them. Each adds 1
 kB to every stored copy of the cluster's state.
 """
@@ -75,12 +75,12 @@ REVOKED_MAX: Final = 100
 """The most client names whose certificates may be revoked. Each adds up to 85 bytes to every stored
 copy of the cluster's state.
 """
-_CERTIFICATES: Final = "/authority/certificates"
-NAMED_MAX: Final = 10
+_CERTIFICATES_PATH: Final = "/authority/certificates"
+CLIENTS_IN_ERROR_MAX: Final = 10
 """The most clients that an error message lists by name."""
 
 
-class Rotation:
+class KeyRotationOperations:
     """The admin operations for the cluster key, the certificate authority and client certificates.
 
     `reseal_passwords` re-encrypts the password of every channel's source with the current key.
@@ -129,9 +129,9 @@ class Rotation:
             former=[ssl.DER_cert_to_PEM_cert(each.certificate) for each in lineage.former],
         )
 
-    @Route("GET", _CERTIFICATES, role=Role.READ, summary="The clients with certificates")
+    @Route("GET", _CERTIFICATES_PATH, role=Role.READ, summary="The clients with certificates")
     def certificates(self) -> list[replies.ClientCertificateData]:
-        return client_certificates(self._relays.state.cluster_key)
+        return list_client_certificates(self._relays.state.cluster_key)
 
     @Route(
         "GET",
@@ -147,7 +147,7 @@ class Rotation:
             waits_for=self._members_not_using(key.key_id) if key.former_id else [],
         )
 
-    async def _present_key(self) -> ClusterKey | None:
+    async def _current_key_after_catch_up(self) -> ClusterKey | None:
         """Wait until this node is up to date, and return the Raft log's record of the current
         cluster key.
 
@@ -167,7 +167,7 @@ class Rotation:
         """Add the current key's id to the request, so that a repeated request does not rotate a
         second time.
         """
-        key = await self._present_key()
+        key = await self._current_key_after_catch_up()
         if key is None or request.key_id:
             return request
         return request.model_copy(update={"key_id": key.key_id})
@@ -194,25 +194,25 @@ class Rotation:
             if request.key_id and present and present.key_id != request.key_id:
                 return self._changed(present)
             announced = self._settled()
-            _check_clients(announced, request)
-            key = await self.keys.next_key()
+            _check_client_certs_survive(announced, request)
+            key = await self.keys.prepare_next_key()
             if key.key_id == announced.key_id:
                 raise ConflictError(
                     f"the first key in cluster-key-file is {key.key_id}, which is in use",
                     hint="add a new key at the top of that file, on every member",
                 )
-            lacking = members_without(key.key_id, self._node.cluster, self._relays.state)
+            lacking = members_without_key(key.key_id, self._node.cluster, self._relays.state)
             if self.keys.is_configured and lacking:
                 raise ConflictError(
                     f"{', '.join(lacking)}: key {key.key_id} is not in cluster-key-file there",
                     hint="add it above the present one, then run: kingbus config reload",
                 )
-            change = key.announce_after(former, handed=not self.keys.is_configured)
+            change = key.announce_as_replacement(former, handed=not self.keys.is_configured)
             change.generation = announced.generation
             change.former_authorities.extend(announced.former_authorities)
             change.revoked.extend(announced.revoked)
             change.issued.extend(announced.issued)
-            await self._propose(change)
+            await self._propose_key_record(change)
             _log.info("changing the cluster key", key_id=key.key_id, former=former.key_id)
             return self._changed(change)
 
@@ -227,7 +227,7 @@ class Rotation:
         """Add the current generation to the request, so that a repeated request does not rotate a
         second time.
         """
-        key = await self._present_key()
+        key = await self._current_key_after_catch_up()
         if key is None or request.generation:
             return request
         return request.model_copy(update={"generation": max(key.generation, 1)})
@@ -249,15 +249,15 @@ class Rotation:
         Does nothing if the generation that the request names has already been replaced.
         """
         async with self._lock:
-            secret, announced = await self.keys.wait(), copy_of(self._settled())
+            secret, announced = await self.keys.wait(), copy_protobuf_message(self._settled())
             present = max(announced.generation, 1)
             if request.generation and present != request.generation:
                 return _rotated_authority_reply(announced)
-            _check_clients(announced, request)
+            _check_client_certs_survive(announced, request)
             announced.generation = present + 1
             former, coming = (Authority.of(secret, each) for each in (present, present + 1))
-            _note_former(announced, former, coming)
-            await self._propose(announced)
+            _record_former_authority(announced, former, coming)
+            await self._propose_key_record(announced)
             _log.info("issuing new certificates for the members", generation=announced.generation)
             return _rotated_authority_reply(announced)
 
@@ -268,7 +268,7 @@ class Rotation:
 
     @LeaderRoute(
         "POST",
-        _CERTIFICATES,
+        _CERTIFICATES_PATH,
         name="issue_certificate",
         role=Role.ADMIN,
         summary="Issue a certificate for a client",
@@ -280,16 +280,21 @@ class Rotation:
     async def issue(self, request: schema.IssueCertificate) -> dict[str, Any]:
         """Issue a certificate for a client. Raises BadRequestError and ConflictError."""
         async with self._lock:
-            secret, announced = await self.keys.wait(), copy_of(self._announced())
-            issued = issue(Trust.of(secret, announced).authority, self.revoked, request)
-            note_issued(announced, request.name, ttl=request.ttl)
-            await self._propose(announced)
+            secret, announced = (
+                await self.keys.wait(),
+                copy_protobuf_message(self._require_key_record()),
+            )
+            issued = issue_client_certificate(
+                Trust.of(secret, announced).authority, self.revoked, request
+            )
+            record_issued_certificate(announced, request.name, ttl=request.ttl)
+            await self._propose_key_record(announced)
             _log.info("a client certificate was issued", name=request.name, until=issued["expires"])
             return issued
 
     @LeaderRoute(
         "DELETE",
-        _CERTIFICATES,
+        _CERTIFICATES_PATH,
         name="revoke_certificate",
         role=Role.ADMIN,
         summary="Revoke the certificates of a client",
@@ -307,28 +312,28 @@ class Rotation:
             # Wait for the cluster key, because a new cluster has none until after its first
             # election.
             await self.keys.wait()
-            announced = copy_of(self._announced())
+            announced = copy_protobuf_message(self._require_key_record())
             known = {each.name for each in announced.issued}
             known.update(each.name for each in announced.revoked)
             if request.name not in known and not request.force:
                 raise NotFoundError(
                     f"no valid certificate was issued to {request.name}",
                     hint="`kingbus ca issued` lists the names; to revoke certificates that are not "
-                    f"listed: kingbus ca revoke {shell_arguments(request.name, force=True)}",
+                    f"listed: kingbus ca revoke {format_shell_arguments(request.name, force=True)}",
                 )
             others = [each for each in announced.revoked if each.name != request.name]
-            revoked = self._revocation(request.name)
+            revoked = self._build_revocation(request.name)
             if len(others) >= REVOKED_MAX:
-                others.remove(_obsolete_revocation(others))
+                others.remove(_find_obsolete_revocation(others))
             issued = [each for each in announced.issued if each.name != request.name]
             del announced.revoked[:], announced.issued[:]
             announced.issued.extend(issued)
             announced.revoked.extend([*others, revoked])
-            await self._propose(announced)
+            await self._propose_key_record(announced)
             _log.info("client certificates were revoked", name=request.name)
-            return [each.model_dump() for each in client_certificates(announced)]
+            return [each.model_dump() for each in list_client_certificates(announced)]
 
-    def _revocation(self, name: str) -> RevokedCertificates:
+    def _build_revocation(self, name: str) -> RevokedCertificates:
         members = [member.id for member in self._node.cluster]
         now = int(time.time())
         if self._relays.state.lowest_version(members) >= SERIAL_PREFIX_VERSION:
@@ -359,10 +364,10 @@ class Rotation:
             return
         # Revoke the unused join tokens, because they name the former certificate authority, with
         # whose key somebody could impersonate this cluster.
-        await self._revoke_tokens()
+        await self._revoke_unused_join_tokens()
         async with self._lock:
             # Read the announcement again, because a certificate may have been revoked meanwhile.
-            settled = copy_of(self._announced())
+            settled = copy_protobuf_message(self._require_key_record())
             for of_former in ("former_id", "handed", "generation"):
                 settled.ClearField(of_former)
             former = secret.chosen(announced.former_id)
@@ -373,17 +378,17 @@ class Rotation:
                 settled.ClearField("issued")
             else:
                 before = Authority.of(former, max(announced.generation, 1))
-                _note_former(settled, before, Authority.of(secret))
+                _record_former_authority(settled, before, Authority.of(secret))
                 # Whoever has the former key can issue certificates that stand for passwords. So the
                 # former authority's client certificates stay valid only if a client would otherwise
                 # be locked out.
                 settled.former_authorities[0].ends_clients = not invalid_after_next_rotation(
                     settled
                 )
-            await self._propose(settled)
+            await self._propose_key_record(settled)
         _log.info("every member has the new cluster key", key_id=announced.key_id)
 
-    async def _revoke_tokens(self) -> None:
+    async def _revoke_unused_join_tokens(self) -> None:
         state = self._relays.state
         for token in [each for each in state.join_tokens.values() if not each.used_by]:
             revoked = JoinToken(id=token.id, revoked=True)
@@ -402,10 +407,12 @@ class Rotation:
                 "certificates of the former one stay valid until then",
                 action=f"bring {', '.join(lacking)} back",
                 advice="bring these members back, or remove those that are gone for good: "
-                + ", ".join(f"`kingbus member remove {shell_arguments(each)}`" for each in lacking),
+                + ", ".join(
+                    f"`kingbus member remove {format_shell_arguments(each)}`" for each in lacking
+                ),
             )
 
-    def _announced(self) -> ClusterKey:
+    def _require_key_record(self) -> ClusterKey:
         announced = self._relays.state.cluster_key
         if announced is None:
             raise UnavailableError("the cluster has no key yet")
@@ -415,7 +422,7 @@ class Rotation:
         """Return the Raft log's record of the cluster key. Raises ConflictError while a key
         rotation is in progress.
         """
-        announced = self._announced()
+        announced = self._require_key_record()
         if announced.former_id:
             lacking = ", ".join(self._members_not_using(announced.key_id)) or "the leader"
             raise ConflictError(
@@ -437,11 +444,11 @@ class Rotation:
             if member.id not in known or known[member.id].key_ids[:1] != [key_id]
         )
 
-    async def _propose(self, announced: ClusterKey) -> None:
+    async def _propose_key_record(self, announced: ClusterKey) -> None:
         await propose(self._node, self._relays.state, Command(cluster_key=announced))
 
 
-def members_without(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:
+def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:
     """Return the names of the members that have not announced that they have this key."""
     known = state.members
     return sorted(
@@ -451,18 +458,18 @@ def members_without(key_id: str, cluster: Cluster, state: RelayState) -> list[st
     )
 
 
-def _note_former(announced: ClusterKey, former: Authority, present: Authority) -> None:
+def _record_former_authority(announced: ClusterKey, former: Authority, present: Authority) -> None:
     """Record the former authority with a proof of its successor, for clients that only trust the
     former one.
     """
-    noted = former.followed_by(present)
+    noted = former.concatenate_layout(present)
     known = [
         FormerAuthority(certificate=noted.certificate, successor=noted.successor),
         *announced.former_authorities,
     ]
     announced.ClearField("former_authorities")
-    announced.former_authorities.extend(known[:FORMER_MAX])
-    note_change(announced)
+    announced.former_authorities.extend(known[:FORMER_AUTHORITIES_MAX])
+    record_ca_rotation(announced)
 
 
 def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
@@ -471,7 +478,7 @@ def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
     ).model_dump()
 
 
-def _check_clients(
+def _check_client_certs_survive(
     announced: ClusterKey, request: schema.RotateKey | schema.RotateAuthority
 ) -> None:
     """Raise ConflictError if the rotation would invalidate client certificates, unless it is
@@ -486,17 +493,17 @@ def _check_clients(
 
 
 def _format_names(names: Sequence[str]) -> str:
-    more = len(names) - NAMED_MAX
-    return ", ".join(names[:NAMED_MAX]) + and_more(more)
+    more = len(names) - CLIENTS_IN_ERROR_MAX
+    return ", ".join(names[:CLIENTS_IN_ERROR_MAX]) + and_more_suffix(more)
 
 
-def _obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:
+def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:
     """Return a revocation that can be dropped, because its certificates have become invalid anyway.
 
     Raises ConflictError if there is none. Such revocations are dropped only when the list is full,
     because an operator's file may still trust the authority that issued the certificates.
     """
-    found = next((each for each in revoked if each.changes >= CHANGES_MAX), None)
+    found = next((each for each in revoked if each.changes >= CA_ROTATIONS_MAX), None)
     if found is None:
         raise ConflictError(
             f"the certificates of {REVOKED_MAX} names are revoked",

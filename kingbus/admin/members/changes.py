@@ -9,14 +9,14 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common import views
-from kingbus.admin.common.audit import Audit, without_secrets
+from kingbus.admin.common.audit import Audit, redact_request_body
 from kingbus.admin.common.operation import (
-    CHANGE,
-    Applied,
+    CHANGE_ERROR_STATUSES,
+    AppliedState,
     Call,
     LeaderCall,
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -27,18 +27,18 @@ from kingbus.membership.errors import NotALearnerError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import CHANGE_STARTED, LOGIN_REFUSALS, Problem
+from kingbus.problems import LOGIN_REFUSAL_CODES, SELF_REMOVAL_AUDIT_TEXT, Problem
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import WrongKeyError
-from kingbus.state.authentication import carry_over
+from kingbus.state.authentication import merge_stored_authentication
 
-SET_ATTRIBUTES: Final = "/internal/attributes"
-_CHANGE_OR_GONE: Final = (*CHANGE, 410)
+SET_MEMBER_ATTRIBUTES_PATH: Final = "/internal/attributes"
+_MEMBER_ROUTE_ERROR_STATUSES: Final = (*CHANGE_ERROR_STATUSES, 410)
 
 _log = get_logger("admin")
 
 
-def applied_members(applied: Applied, _body: object) -> list[dict[str, Any]]:
+def member_list_from_state(applied: AppliedState, _body: object) -> list[dict[str, Any]]:
     """Build the member list from the applied state, as the leader returns it for most membership
     changes.
     """
@@ -46,13 +46,13 @@ def applied_members(applied: Applied, _body: object) -> list[dict[str, Any]]:
     return [member.model_dump(by_alias=True) for member in found]
 
 
-def was_added(applied: Applied, body: Any) -> bool:
+def was_member_added(applied: AppliedState, body: Any) -> bool:
     """Return whether the member that an `AddMember` body describes is now in the cluster."""
     added = applied.cluster.named(body["name"])
     return added is not None and normalize_url(body["peer_url"]) in added.peer_urls
 
 
-def _has_replaced(applied: Applied, body: Any) -> bool:
+def _was_member_replaced(applied: AppliedState, body: Any) -> bool:
     by = applied.cluster.named(body.get("new_name") or "")
     return by is not None and not by.learner
 
@@ -101,7 +101,9 @@ class MemberOperations:
         of_no_table=True,
     )
     def cluster(self) -> list[replies.ClusterMemberData]:
-        return views.cluster_members(self._node.cluster, self._relays.state, self._node.status())
+        return views.describe_members_with_status(
+            self._node.cluster, self._relays.state, self._node.status()
+        )
 
     @Route(
         "GET",
@@ -114,18 +116,18 @@ class MemberOperations:
     def list_members(self) -> list[replies.MemberData]:
         return views.members(self._node.cluster, self._relays.state)
 
-    def _members(self) -> list[dict[str, Any]]:
+    def _member_list_as_json(self) -> list[dict[str, Any]]:
         return [member.model_dump(by_alias=True) for member in self.list_members()]
 
-    def _find(self, name: str) -> Member:
+    def _find_member(self, name: str) -> Member:
         return self._node.cluster.find(name)
 
-    def _check_handover(self) -> None:
+    def _check_leadership_can_move(self) -> None:
         """Raise ConflictError if the source now refuses the login, so that a new leader could not
         replicate.
         """
         for each in self._source_problems():
-            if each.code in LOGIN_REFUSALS:
+            if each.code in LOGIN_REFUSAL_CODES:
                 raise ConflictError(
                     f"{self._name} must keep leading, because {each.text}", hint=each.advice
                 )
@@ -145,36 +147,38 @@ class MemberOperations:
         needs_peer_port=True,
         dials=("peer_url",),
         prepare=_with_callers_host,
-        repeat=Repeat(refused=409, is_done=was_added, answer=applied_members),
+        repeat=RepeatedRequestRule(
+            refused=409, is_done=was_member_added, answer=member_list_from_state
+        ),
     )
     async def add(self, request: schema.AddMember) -> list[dict[str, Any]]:
         """Add a member. Repeating this is not an error."""
-        is_added = await self.check_new(request)
+        is_added = await self.check_new_member(request)
         await revoke_used_tokens(self._node, self._relays, request.name)
-        return await self.add_checked(request, is_added=is_added)
+        return await self.add_checked_member(request, is_added=is_added)
 
-    async def check_new(self, request: schema.AddMember) -> bool:
+    async def check_new_member(self, request: schema.AddMember) -> bool:
         """Raise an error if this member cannot be added. Return whether an earlier attempt already
         added it.
         """
-        await self._check_key(request)
+        await self._check_joiner_cluster_key(request)
         if not request.dial_back:
             return False
         await self._dial_back(request.peer_url, name=request.name, token=request.dial_back)
         known = self._node.cluster.named(request.name)
         if known is None or normalize_url(request.peer_url) not in known.peer_urls:
             return False
-        _check_joins_as(request, known)
+        _check_requested_join_role(request, known)
         return True
 
-    async def add_checked(
+    async def add_checked_member(
         self, request: schema.AddMember, *, is_added: bool
     ) -> list[dict[str, Any]]:
-        """Add a member to the cluster after `check_new` has accepted it, and return the member
-        list.
+        """Add a member to the cluster after `check_new_member` has accepted it, and return the
+        member list.
         """
         if is_added:
-            return self._members()
+            return self._member_list_as_json()
         admin_urls = [request.admin_url] if request.admin_url is not None else []
         member = await self._node.membership.add(
             request.name,
@@ -184,9 +188,9 @@ class MemberOperations:
             promote=request.promote,
         )
         _log.info("member added", name=member.name, id=f"{member.id:x}", learner=member.learner)
-        return self._members()
+        return self._member_list_as_json()
 
-    async def _check_key(self, request: schema.AddMember) -> None:
+    async def _check_joiner_cluster_key(self, request: schema.AddMember) -> None:
         """Check the joining node's cluster key, because a member that cannot decrypt the passwords
         stops.
         """
@@ -206,18 +210,18 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Move a member to another peer URL",
         reply=list[replies.MemberData],
-        failures=_CHANGE_OR_GONE,
+        failures=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("new_peer_url",),
     )
     async def update(self, request: schema.UpdateMember) -> list[dict[str, Any]]:
-        member = self._find(request.name)
+        member = self._find_member(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
             # Succeed without a change if an earlier attempt has already moved the member.
-            return self._members()
+            return self._member_list_as_json()
         await self._node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
-        return self._members()
+        return self._member_list_as_json()
 
     async def _audit_if_leaving(
         self, request: schema.RemoveMember | schema.ReplaceMember, call: Call
@@ -232,8 +236,8 @@ class MemberOperations:
                 who=call.caller.name,
                 address=call.host or "",
                 action=call.action,
-                details=without_secrets(call.body),
-                refusal=CHANGE_STARTED,
+                details=redact_request_body(call.body),
+                refusal=SELF_REMOVAL_AUDIT_TEXT,
             )
         return request
 
@@ -243,26 +247,26 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Remove a member",
         reply=list[replies.MemberData],
-        failures=_CHANGE_OR_GONE,
+        failures=_MEMBER_ROUTE_ERROR_STATUSES,
         prepare=_audit_if_leaving,
-        repeat=Repeat(refused=410, answer=applied_members),
+        repeat=RepeatedRequestRule(refused=410, answer=member_list_from_state),
     )
     async def remove(self, request: schema.RemoveMember) -> list[dict[str, Any]]:
         if request.id is not None:
             what = f"member {request.name!r} with id {request.id}"
             member = self._node.cluster.require(int(request.id, 16), what=what)
         else:
-            member = self._find(request.name)
+            member = self._find_member(request.name)
         if request.peer_url is not None and normalize_url(request.peer_url) not in member.peer_urls:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
         if member.name == self._name:
-            self._check_handover()
+            self._check_leadership_can_move()
         # Check that the member may be removed before its replicas are sent to other nodes.
         await self._node.membership.check_removal(member.id)
         await self._drain(member.id)
         await self._node.membership.remove(member.id)
         _log.info("member removed", name=member.name, id=f"{member.id:x}")
-        return self._members()
+        return self._member_list_as_json()
 
     @LeaderRoute(
         "POST",
@@ -270,17 +274,17 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Make a learner a voter",
         reply=list[replies.MemberData],
-        failures=_CHANGE_OR_GONE,
+        failures=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def promote(self, request: schema.NameMember) -> list[dict[str, Any]]:
-        member = self._find(request.name)
+        member = self._find_member(request.name)
         if member.learner:
             # Ignore the error if the learner has become a voter by itself while this request
             # waited.
             with contextlib.suppress(NotALearnerError):
                 await self._node.membership.promote(member.id)
                 _log.info("member promoted", name=member.name)
-        return self._members()
+        return self._member_list_as_json()
 
     async def _before_replacing(
         self, request: schema.ReplaceMember, call: Call
@@ -296,19 +300,21 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Replace a member by an empty node of its name, or a voter by another member",
         reply=list[replies.MemberData],
-        failures=_CHANGE_OR_GONE,
+        failures=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("peer_url",),
         prepare=_before_replacing,
-        repeat=Repeat(refused=410, is_done=_has_replaced, answer=applied_members),
+        repeat=RepeatedRequestRule(
+            refused=410, is_done=_was_member_replaced, answer=member_list_from_state
+        ),
     )
     async def replace(self, request: schema.ReplaceMember) -> list[dict[str, Any]]:
         if request.new_name is None:
             await self._renewal.renew(request)
-            return self._members()
-        replaced = self._find(request.name)
+            return self._member_list_as_json()
+        replaced = self._find_member(request.name)
         if replaced.name == self._name:
-            self._check_handover()
+            self._check_leadership_can_move()
         await revoke_used_tokens(self._node, self._relays, request.new_name)
         member = await self._node.membership.replace(
             replaced.id,
@@ -317,7 +323,7 @@ class MemberOperations:
             [request.admin_url] if request.admin_url is not None else [],
         )
         _log.info("member replaced", name=replaced.name, by=member.name, id=f"{member.id:x}")
-        return self._members()
+        return self._member_list_as_json()
 
     @LeaderRoute(
         "POST",
@@ -326,17 +332,17 @@ class MemberOperations:
         summary="Transfer leadership",
         body_is_optional=True,
         reply=replies.LeaderData,
-        failures=_CHANGE_OR_GONE,
+        failures=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def transfer(self, request: schema.TransferLeader) -> dict[str, Any]:
         """Transfer the Raft leadership to another member, and return the new leader's id and
         name.
         """
-        target = self._find(request.name) if request.name else None
+        target = self._find_member(request.name) if request.name else None
         if target is not None and target.learner:
             raise ConflictError(f"member {target.name} is a learner and cannot lead")
         if target is None or target.name != self._name:
-            self._check_handover()
+            self._check_leadership_can_move()
         leader_id = await self._node.handover.transfer(target.id if target else None)
         leader = self._node.cluster.require(leader_id)
         data = replies.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
@@ -346,21 +352,23 @@ class MemberOperations:
         """Store the attributes that this node publishes about itself, such as its version and admin
         URLs, in the Raft log, and wait until they are applied here.
         """
-        await self._forward("PUT", SET_ATTRIBUTES, attributes)
+        await self._forward("PUT", SET_MEMBER_ATTRIBUTES_PATH, attributes)
 
-    @LeaderCall("PUT", SET_ATTRIBUTES)
+    @LeaderCall("PUT", SET_MEMBER_ATTRIBUTES_PATH)
     async def set_attributes(self, body: object) -> str:
         """On the leader, store the attributes that a member publishes about itself, such as its
         version and admin URLs.
         """
         attributes = unpacked(body, MemberAttributes())
         self._node.cluster.require(attributes.member_id)
-        carry_over(attributes, self._relays.state.members.get(attributes.member_id))
+        merge_stored_authentication(
+            attributes, self._relays.state.members.get(attributes.member_id)
+        )
         await propose(self._node, self._relays.state, Command(member_attributes=attributes))
         return ""
 
 
-def _check_joins_as(request: schema.AddMember, known: Member) -> None:
+def _check_requested_join_role(request: schema.AddMember, known: Member) -> None:
     """Raise ConflictError if a member that joins again already has a different role than it
     requests.
     """

@@ -32,17 +32,17 @@ from kingbus.admin.api.validation import validated
 from kingbus.admin.common import views
 from kingbus.admin.common.audit import Audit
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     Call,
     LeaderCall,
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.client_certificates import present_lineage
+from kingbus.admin.keys.client_certificates import wait_for_ca_lineage
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.members.changes import MemberOperations, applied_members, was_added
+from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.membership.cluster import ChangeKind, MemberChange
@@ -52,15 +52,15 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import Secret
-from kingbus.state.contents import copy_of
-from kingbus.state.join_tokens import limit_reached
-from kingbus.texts import plain
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.state.join_tokens import describe_join_token_limit
+from kingbus.texts import escape_and_truncate
 
-CALL_METHOD: Final = "join"
-JOIN: Final = "/join"
-ADMIT: Final = "/internal/join"
-_TOKENS: Final = "/tokens"
-_CREATE_HINT: Final = "create another one: kingbus token create"
+JOIN_RPC_METHOD: Final = "join"
+JOIN_PATH: Final = "/join"
+ADMIT_MEMBER_PATH: Final = "/internal/join"
+_JOIN_TOKENS_PATH: Final = "/tokens"
+_CREATE_TOKEN_HINT: Final = "create another one: kingbus token create"
 
 _log = get_logger("admin")
 
@@ -90,7 +90,9 @@ class JoinTokens:
         self._forward = forward
         self._encrypts = encrypts
 
-    @Route("GET", _TOKENS, role=Role.READ, summary="The join tokens, without their secrets")
+    @Route(
+        "GET", _JOIN_TOKENS_PATH, role=Role.READ, summary="The join tokens, without their secrets"
+    )
     def list_tokens(self) -> list[replies.TokenData]:
         """List the join tokens, newest first."""
         tokens = self._relays.state.join_tokens.values()
@@ -99,11 +101,11 @@ class JoinTokens:
 
     @Route(
         "POST",
-        _TOKENS,
+        _JOIN_TOKENS_PATH,
         role=Role.ADMIN,
         summary="Create a token with which one node may join",
         body_is_optional=True,
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
     )
     async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
         """Create a join token, generating the secret unless the client did. The leader gets only
@@ -112,13 +114,13 @@ class JoinTokens:
         secret = None if request.secret_hash else new_secret()
         if secret is not None:
             request = request.model_copy(update={"secret_hash": hash_of(secret)})
-        stored = await self._forward("POST", _TOKENS, request.model_dump())
+        stored = await self._forward("POST", _JOIN_TOKENS_PATH, request.model_dump())
         token = None
         if secret is not None:
             token = TokenText(fingerprint=stored["fingerprint"], secret=secret).reveal()
         return replies.NewTokenData(**stored, token=token)
 
-    @LeaderCall("POST", _TOKENS, needs_peer_port=True)
+    @LeaderCall("POST", _JOIN_TOKENS_PATH, needs_peer_port=True)
     async def store(self, request: schema.CreateToken) -> dict[str, Any]:
         """Store a new token. Repeating this with the same secret is not an error."""
         if not self._encrypts:
@@ -127,7 +129,7 @@ class JoinTokens:
                 " is disabled",
                 hint="join without a token: kingbus join --token-file",
             )
-        authority = (await present_lineage(self._keys)).trust.authority
+        authority = (await wait_for_ca_lineage(self._keys)).trust.authority
         now = int(time.time())
         token = JoinToken(
             id=id_of(request.secret_hash),
@@ -136,9 +138,9 @@ class JoinTokens:
             created=now,
             expires=now + request.ttl,
         )
-        if reason := limit_reached(self._relays.state, token):
+        if reason := describe_join_token_limit(self._relays.state, token):
             raise ConflictError(reason, hint="revoke some: kingbus token revoke ID")
-        await self._propose(token)
+        await self._propose_join_token(token)
         _log.info("join token created", id=token.id, learner=token.learner)
         return {
             **views.join_token(token, now).model_dump(),
@@ -147,11 +149,11 @@ class JoinTokens:
 
     @LeaderRoute(
         "DELETE",
-        _TOKENS,
+        _JOIN_TOKENS_PATH,
         role=Role.ADMIN,
         summary="Revoke a join token",
         reply_from=list_tokens,
-        repeat=Repeat(
+        repeat=RepeatedRequestRule(
             refused=404, is_done=lambda applied, body: body["id"] not in applied.state.join_tokens
         ),
     )
@@ -159,7 +161,7 @@ class JoinTokens:
         """Revoke a token. Raises NotFoundError."""
         if request.id not in self._relays.state.join_tokens:
             raise NotFoundError(f"no such join token: {request.id}", hint="kingbus token list")
-        await self._propose(JoinToken(id=request.id, revoked=True))
+        await self._propose_join_token(JoinToken(id=request.id, revoked=True))
         _log.info("join token revoked", id=request.id)
         return ""
 
@@ -168,7 +170,7 @@ class JoinTokens:
 
     @LeaderRoute(
         "POST",
-        JOIN,
+        JOIN_PATH,
         role=Role.NONE,
         summary="The cluster's authority and members, for a node with a join token",
         description="Needs no credentials: the reply has no secret, and the node verifies it by "
@@ -182,8 +184,8 @@ class JoinTokens:
         """Return the certificate authority and the peer URLs that a node needs before it presents
         its token.
         """
-        self._find(request.id)
-        lineage = await present_lineage(self._keys)
+        self._find_join_token(request.id)
+        lineage = await wait_for_ca_lineage(self._keys)
         leader_id = self._node.status().leader_id
         members = sorted(self._node.cluster, key=lambda each: each.id != leader_id)
         return {
@@ -198,12 +200,12 @@ class JoinTokens:
 
     @LeaderCall(
         "POST",
-        ADMIT,
+        ADMIT_MEMBER_PATH,
         needs_peer_port=True,
-        repeat=Repeat(
+        repeat=RepeatedRequestRule(
             refused=409,
-            is_done=lambda applied, body: was_added(applied, body["member"]),
-            answer=applied_members,
+            is_done=lambda applied, body: was_member_added(applied, body["member"]),
+            answer=member_list_from_state,
         ),
     )
     async def admit(self, request: schema.AdmitMember) -> list[dict[str, Any]]:
@@ -215,22 +217,22 @@ class JoinTokens:
         token = self._require_usable_token(request)
         learner = token.learner or request.member.learner
         member = request.member.model_copy(update={"learner": learner, "promote": not learner})
-        is_added = await self._members.check_new(member)
+        is_added = await self._members.check_new_member(member)
         if not is_added:
-            self._check_free(member)
-        used = copy_of(token)
+            self._check_name_and_url_unused(member)
+        used = copy_protobuf_message(token)
         if not token.used_by:
             used.used_by, used.peer_url = member.name, normalize_url(member.peer_url)
             used.members_index = self._node.cluster.index
-            await self._propose(used)
+            await self._propose_join_token(used)
             if self._relays.state.join_tokens.get(token.id) != used:
                 # Check the token again to raise the right error, because another node has used it
                 # first or it was revoked.
                 self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
-        return await self._members.add_checked(member, is_added=is_added)
+        return await self._members.add_checked_member(member, is_added=is_added)
 
-    def _check_free(self, request: schema.AddMember) -> None:
+    def _check_name_and_url_unused(self, request: schema.AddMember) -> None:
         """Raise MembershipError if the name or the address is in use, so that the token is not used
         up in vain.
         """
@@ -240,13 +242,13 @@ class JoinTokens:
         with contextlib.suppress(JointConfigurationError):
             self._node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
 
-    def _find(self, token_id: str) -> JoinToken:
+    def _find_join_token(self, token_id: str) -> JoinToken:
         token = self._relays.state.join_tokens.get(token_id)
         if token is None:
             raise NotFoundError(
                 f"this cluster has no join token {token_id}: it was revoked, or belongs to"
                 " another cluster",
-                hint=_CREATE_HINT,
+                hint=_CREATE_TOKEN_HINT,
             )
         return token
 
@@ -254,19 +256,21 @@ class JoinTokens:
         """Return the request's token if it lets this node join now. Raises NotFoundError or
         GoneError.
         """
-        token = self._find(id_of(request.secret_hash))
+        token = self._find_join_token(id_of(request.secret_hash))
         if not secrets.compare_digest(token.secret_hash.hex(), request.secret_hash):
             raise NotFoundError(
-                f"the secret does not match join token {token.id}", hint=_CREATE_HINT
+                f"the secret does not match join token {token.id}", hint=_CREATE_TOKEN_HINT
             )
-        if token.used_by and not self._is_joining(token, request.member):
-            raise GoneError(f"join token {token.id} was used by {token.used_by}", hint=_CREATE_HINT)
+        if token.used_by and not self._is_retry_by_same_node(token, request.member):
+            raise GoneError(
+                f"join token {token.id} was used by {token.used_by}", hint=_CREATE_TOKEN_HINT
+            )
         if token.expires <= time.time():
             at = schema.time_text(token.expires)
-            raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_HINT)
+            raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_TOKEN_HINT)
         return token
 
-    def _is_joining(self, token: JoinToken, member: schema.AddMember) -> bool:
+    def _is_retry_by_same_node(self, token: JoinToken, member: schema.AddMember) -> bool:
         """Return whether this is the node that used the token, retrying before it has taken part in
         the cluster.
         """
@@ -279,7 +283,7 @@ class JoinTokens:
             return self._node.cluster.index == token.members_index
         return known.id not in self._relays.state.members
 
-    async def _propose(self, token: JoinToken) -> None:
+    async def _propose_join_token(self, token: JoinToken) -> None:
         await propose(self._node, self._relays.state, Command(join_token=token))
 
 
@@ -302,12 +306,12 @@ class JoinCallHandler:
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         """Answer a node's request to be added, which must arrive over TLS."""
         try:
-            answer = {"status": 200, "body": await self._admit(body)}
+            answer = {"status": 200, "body": await self._admit_joining_node(body)}
         except KingbusError as error:
             answer = {"status": status_of(error), "body": body_of(error)}
         return json.dumps(answer).encode()
 
-    async def _admit(self, body: bytes) -> dict[str, Any]:
+    async def _admit_joining_node(self, body: bytes) -> dict[str, Any]:
         try:
             request = validated(schema.AskToJoin, json.loads(body))
         except (ValueError, RecursionError):
@@ -325,25 +329,27 @@ class JoinCallHandler:
             "member": member.model_dump(mode="json", exclude_unset=True),
         }
         try:
-            members = await self._forward("POST", ADMIT, admitted)
+            members = await self._forward("POST", ADMIT_MEMBER_PATH, admitted)
         except KingbusError as error:
             # Do not replicate refusals of unknown or unchecked tokens, because anybody can invent
             # tokens.
             is_known = status_of(error) not in {NotFoundError.status, UnavailableError.status}
-            await self._note(who, member, refusal=str(error), replicate=is_known)
+            await self._audit_join_attempt(who, member, refusal=str(error), replicate=is_known)
             raise
-        await self._note(who, member)
+        await self._audit_join_attempt(who, member)
         return {"members": members, "cluster_key": (await self._keys.in_use()).hex()}
 
-    async def _note(
+    async def _audit_join_attempt(
         self, who: str, member: schema.AddMember, *, refusal: str = "", replicate: bool = True
     ) -> None:
         if self._audit is not None:
             await self._audit.note(
                 who=who,
-                address=plain(urlsplit(member.peer_url).hostname or ""),
+                address=escape_and_truncate(urlsplit(member.peer_url).hostname or ""),
                 action="join",
-                details=json.dumps({"name": member.name, "peer_url": plain(member.peer_url)}),
+                details=json.dumps(
+                    {"name": member.name, "peer_url": escape_and_truncate(member.peer_url)}
+                ),
                 refusal=refusal,
                 replicate=replicate,
             )

@@ -17,14 +17,14 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.membership.errors import DuplicateMemberError
 from kingbus.membership.member import Member, normalize_urls
-from kingbus.node.dial_back import is_successor
-from kingbus.node.discovery import ASK_SECONDS_MAX, CLUSTER, ClusterAnswer
+from kingbus.node.dial_back import is_replacement_member
+from kingbus.node.discovery import ASK_SECONDS_MAX, CLUSTER_CALL_METHOD, ClusterAnswer
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
 from kingbus.relay.relays import Relays
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import shell_arguments
+from kingbus.texts import format_shell_arguments
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")
@@ -58,7 +58,7 @@ class MemberReplacement:
             return request
         known = {
             "id": schema.member_id_text(member.id),
-            "learner": not _votes(member),
+            "learner": not _is_or_will_be_voter(member),
             "peer_url": request.peer_url or member.peer_urls[0],
             "admin_url": request.admin_url or next(iter(member.admin_urls), None),
         }
@@ -77,26 +77,29 @@ class MemberReplacement:
                 if not urls:
                     raise GoneError(
                         f"member {request.name!r} was removed, so its peer URL is unknown",
-                        hint=f"give it: kingbus member replace {shell_arguments(request.name)} "
+                        hint="give it: kingbus member replace "
+                        f"{format_shell_arguments(request.name)} "
                         "--peer-url URL",
                     )
                 new = await self._add(request.name, urls, admin_urls, votes=not request.learner)
-                await self._pass_on_listeners(former_id, new)
+                await self._copy_listener_configs(former_id, new)
                 return
             old = cluster.find(request.name)
             # An earlier attempt may already have added this member as the replacement.
-            if is_successor(old, cluster):
-                await self._pass_on_listeners(former_id, old)
+            if is_replacement_member(old, cluster):
+                await self._copy_listener_configs(former_id, old)
             if set(urls) <= set(old.peer_urls):
                 urls = old.peer_urls
                 if await self._is_pending_replacement(old):
                     return
             elif (owner := cluster.at(urls[0])) is not None:
                 raise DuplicateMemberError(f"peer URL {urls[0]} belongs to {owner.name}")
-            await self._check_down(old)
+            await self._check_member_is_down(old)
             await self._node.membership.remove(old.id)
-            new = await self._add(old.name, urls, admin_urls or old.admin_urls, votes=_votes(old))
-            await self._pass_on_listeners(old.id, new)
+            new = await self._add(
+                old.name, urls, admin_urls or old.admin_urls, votes=_is_or_will_be_voter(old)
+            )
+            await self._copy_listener_configs(old.id, new)
 
     async def _add(
         self, name: str, urls: Iterable[str], admin_urls: Iterable[str], *, votes: bool
@@ -112,7 +115,7 @@ class MemberReplacement:
         """Return whether this member is a replacement from an earlier request that has yet to start
         or catch up.
         """
-        if not is_successor(member, self._node.cluster):
+        if not is_replacement_member(member, self._node.cluster):
             return False
         active = self._node.peers.active()
         if member.id in active:
@@ -123,19 +126,21 @@ class MemberReplacement:
         # leader that has would refuse an empty node with its id.
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
-                reply = await self._transport.call(other, CLUSTER, timeout=ASK_SECONDS_MAX)
+                reply = await self._transport.call(
+                    other, CLUSTER_CALL_METHOD, timeout=ASK_SECONDS_MAX
+                )
                 if member.id in ClusterAnswer.decode(reply.body).bootstrapped:
                     return False
         return True
 
-    async def _check_down(self, member: Member) -> None:
+    async def _check_member_is_down(self, member: Member) -> None:
         """Raise ConflictError if the member is up. Wait briefly, because a stopped member still
         counts as up for a moment.
         """
         node = self._node
         if member.id != node.member_id:
             with trio.move_on_after(2 * node.settings.election_seconds):
-                while member.id in node.peers.active() or not node.peers.can_judge:
+                while member.id in node.peers.active() or not node.peers.can_judge_liveness:
                     node.check_leader()
                     await node.next_round()
                 return
@@ -144,17 +149,17 @@ class MemberReplacement:
             hint="if its data is damaged, stop it first",
         )
 
-    async def _pass_on_listeners(self, old_id: int, new: Member) -> None:
+    async def _copy_listener_configs(self, old_id: int, new: Member) -> None:
         if old_id not in self._node.cluster.removed:
             return
         for state in self._states():
             if (stored := state.servers.get(old_id)) is not None and new.id not in state.servers:
-                config = copy_of(stored)
+                config = copy_protobuf_message(stored)
                 config.member_id = new.id
                 await propose(self._node, self._relays.state, Command(server_config=config))
 
 
-def _votes(member: Member) -> bool:
+def _is_or_will_be_voter(member: Member) -> bool:
     return member.promote or not member.learner
 
 

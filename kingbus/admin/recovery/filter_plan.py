@@ -4,11 +4,11 @@ from kingbus.admin.api.replies import Data
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.recovery.filter_survey import survey_filter
-from kingbus.recovery.plan import text_of
+from kingbus.recovery.filter_survey import predict_filter_effects
+from kingbus.recovery.plan import format_gtid_set
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import Readable
-from kingbus.state.choice import decoded
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.state.choice import decode_optional_gtid_set
 
 
 class UnfilterableData(Data):
@@ -72,13 +72,13 @@ class FilteredServerData(Data):
     since: str
 
 
-async def only_data(
-    log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
+async def preview_table_filter(
+    log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> OnlyData:
     """Find out what a table filter would do to these transactions. Raises the errors of
-    `survey_filter`.
+    `predict_filter_effects`.
     """
-    found = await survey_filter(log, patterns, gtids, end)
+    found = await predict_filter_effects(log, patterns, gtids, end)
     return OnlyData(
         ignores_case=patterns.ignore_case,
         unseen=sorted(found.unseen),
@@ -100,11 +100,11 @@ async def only_data(
     )
 
 
-def filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
+def list_filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
     """Return the servers that are recorded as having only some tables, keyed by uuid."""
     return {
         each.server_uuid: FilteredServerData(
-            only=list(each.tables), since=text_of(decoded(each.since))
+            only=list(each.tables), since=format_gtid_set(decode_optional_gtid_set(each.since))
         )
         for each in (choice.filtered if choice is not None else ())
     }

@@ -18,8 +18,8 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.recovery.filter_plan import (
     FilteredServerData,
     OnlyData,
-    filtered_servers,
-    only_data,
+    list_filtered_servers,
+    preview_table_filter,
 )
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
@@ -30,35 +30,41 @@ from kingbus.recovery.dependence import Dependence
 from kingbus.recovery.dependents import (
     Dependents,
     DependentTransaction,
-    find_chain,
     find_dependents,
+    find_transitive_dependents,
 )
-from kingbus.recovery.left_out import from_request, is_many, named, split_unless_many, unpacked
+from kingbus.recovery.left_out import (
+    decode_gtids_from_request,
+    has_too_many_to_list,
+    named,
+    split_unless_many,
+    unpacked,
+)
 from kingbus.recovery.plan import (
-    LEFT_OUT_MAX,
-    lacking,
-    one_transaction,
+    SKIPPED_INDIVIDUALLY_MAX,
+    find_missing_gtids,
+    format_gtid_set,
+    parse_single_gtid,
     plan_recovery,
-    text_of,
 )
 from kingbus.recovery.plan_start import gtids_before_position
-from kingbus.relay.ended_log import EndedState
-from kingbus.relay.served_rows import Readable, ServedState
-from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.ends import FoundEnd, NothingBeforeError, find_end, find_moment
-from kingbus.search.question import SELECTED_MAX
-from kingbus.search.whole_log import whole_log
+from kingbus.relay.ended_log import PointInTimeState
+from kingbus.relay.served_rows import ReadableBinlog, ServedState
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
+from kingbus.search.ends import FoundEnd, NothingBeforeError, find_end_at_time, find_recovery_end
+from kingbus.search.question import SELECTED_TRANSACTIONS_MAX
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.servers.dialect import Dialect
-from kingbus.state.choice import decoded, written_by
+from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_by
 from kingbus.state.gaps import purged_before_first_file
 from kingbus.state.relay_state import RelayState
 from kingbus.statements.statement import DDL
 
-LISTED: Final = 20
-LISTED_MAX: Final = 100_000
+LISTED_DEPENDENTS_DEFAULT: Final = 20
+LISTED_DEPENDENTS_MAX: Final = 100_000
 _GTID_CHARACTERS_MAX: Final = 100
 Gtid = Annotated[str, Field(min_length=1, max_length=_GTID_CHARACTERS_MAX)]
-Gtids = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
+GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class PlanRecovery(OfChannel):
@@ -77,14 +83,14 @@ class PlanRecovery(OfChannel):
     before: Gtid | None = None
     after: Gtid | None = None
     until: str | None = None
-    without: list[Gtids] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
-    left_out: list[Gtids] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
+    without: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX)
+    left_out: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX)
     only: Tables | None = None
     """The only tables whose changes the recovery applies, or null for all. With `search`, the reply
     predicts the effects of this filter.
     """
     search: StrictBool = True
-    listed: Annotated[int, Field(ge=0, le=LISTED_MAX)] = LISTED
+    listed: Annotated[int, Field(ge=0, le=LISTED_DEPENDENTS_MAX)] = LISTED_DEPENDENTS_DEFAULT
     tells_backup: StrictBool = False
     listener: Annotated[str, Field(max_length=300)] = ""
     """The relay address to use in the generated statements, instead of a listener's own address."""
@@ -218,38 +224,45 @@ async def plan(
     time.
 
     `addresses` are the addresses of the channel's listeners. For `received_until` see
-    `find_moment`. Raises BadRequestError, and the errors of finding the end and of planning.
+    `find_end_at_time`. Raises BadRequestError, and the errors of finding the end and of planning.
     """
     archive, state = channel.archive, channel.relay.state
     served = archive if archive is not None and archive.status().serving else None
-    log = await whole_log(channel.relay, served)
+    log = await open_log_with_archive(channel.relay, served)
     left_out = _parse_gtid_list("without", request.without)
-    found = await _end(log, request, received_until)
-    backup = await _backup(log, request)
+    found = await _find_requested_end(log, request, received_until)
+    backup = await _resolve_backup_gtid_set(log, request)
     # Remove the transactions that an operator discarded with `source give-up` from the target GTID
     # set, unless the backup has them, because the relay never sends them.
-    given_up = EndedState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
+    given_up = PointInTimeState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
     given_up = given_up.subtract(backup)
     end = replace(found.end, executed=found.end.executed.subtract(given_up))
     made = await log.in_thread(lambda: plan_recovery(log.state, backup, end, left_out=left_out))
     if made.missing and served is not None:
         served.catalogue.require_keys()
-    stops = [(before.subtract(given_up), gtid) for before, gtid in await _stops(log, left_out)]
+    stops = [
+        (before.subtract(given_up), gtid)
+        for before, gtid in await _locate_skipped_transactions(log, left_out)
+    ]
     names = [named(gtid) for _, gtid in stops]
     omitted = left_out.union(_parse_gtid_list("left_out", request.left_out))
-    later, only, filtered = Dependents(), _table_filter(channel, request), None
+    later, only, filtered = Dependents(), _requested_table_patterns(channel, request), None
     if request.search:
         later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
         if only is not None:
-            filtered = await only_data(log, only, lacking(backup, end.executed), end)
+            filtered = await preview_table_filter(
+                log, only, find_missing_gtids(backup, end.executed), end
+            )
     chain = GtidSet()
-    if later.dependent and not is_many(later.dependent):
+    if later.dependent and not has_too_many_to_list(later.dependent):
         # Tell the search for dependent transactions whether DDL is being skipped, because skipping
         # a migration to get rows back would lose all later writes to its table.
         is_ddl = any(kind == DDL for kind, _ in later.left_out_changes)
-        chain = await find_chain(log, omitted, end, only, may_have_ddl=is_ddl)
+        chain = await find_transitive_dependents(log, omitted, end, only, may_have_ddl=is_ddl)
     source, choice = state.source, state.choice
-    earlier = state.maybe_left_out.intersect(end.executed).subtract(backup).subtract(omitted)
+    earlier = (
+        state.possibly_skipped_gtids.intersect(end.executed).subtract(backup).subtract(omitted)
+    )
     statements, node = list[str](), request.listener or next(iter(addresses), "")
     if not made.missing and only is None and (stops or not left_out):
         statements = by_hand(
@@ -266,12 +279,14 @@ async def plan(
         missing=str(made.missing),
         given_up=str(given_up),
         left_out_earlier=str(earlier),
-        left_out_in_backup=str(_left_out_in_backup(state, log.state, backup).subtract(omitted)),
+        left_out_in_backup=str(
+            _skipped_gtids_in_backup(state, log.state, backup).subtract(omitted)
+        ),
         left_out_at={
-            each.server_uuid: str(decoded(each.left_out))
+            each.server_uuid: str(decode_optional_gtid_set(each.left_out))
             for each in (choice.restored if choice is not None else ())
         },
-        filtered_at=filtered_servers(choice),
+        filtered_at=list_filtered_servers(choice),
         only=filtered,
         dependent_transactions=later.dependent.count(),
         dependent_gtid_set=str(later.dependent),
@@ -281,9 +296,9 @@ async def plan(
             kind: [str(table) for done, table in later.left_out_changes if done == kind]
             for kind, _ in later.left_out_changes
         },
-        backup_file_time=_file_time(log, request),
-        from_=text_of(made.start),
-        end=text_of(end.executed),
+        backup_file_time=_backup_binlog_file_time(log, request),
+        from_=format_gtid_set(made.start),
+        end=format_gtid_set(end.executed),
         time=time_text(end.time),
         file=end.file,
         position=end.position,
@@ -299,15 +314,19 @@ async def plan(
         stops=[
             StopData(
                 gtid=name,
-                before=text_of(before),
+                before=format_gtid_set(before),
                 later=[
-                    _dependent_data(each) for each in later.listed if name in each.finding.causes
+                    _describe_dependent_transaction(each)
+                    for each in later.listed
+                    if name in each.finding.causes
                 ],
             )
             for (before, _), name in zip(stops, names, strict=True)
         ],
         later=[
-            _dependent_data(each) for each in later.listed if each.finding.causes.isdisjoint(names)
+            _describe_dependent_transaction(each)
+            for each in later.listed
+            if each.finding.causes.isdisjoint(names)
         ],
         addresses=list(addresses),
         statements=statements,
@@ -320,25 +339,29 @@ async def plan(
     )
 
 
-def _table_filter(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
+def _requested_table_patterns(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
     if request.only is None:
         return None
     folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
     return TablePatterns.of(request.only, ignore_case=folds)
 
 
-async def _end(log: Readable, request: PlanRecovery, received_until: float | None) -> FoundEnd:
+async def _find_requested_end(
+    log: ReadableBinlog, request: PlanRecovery, received_until: float | None
+) -> FoundEnd:
     if request.before is not None:
         return FoundEnd(
-            end=await find_end(log, before=_parse_single_gtid("before", request.before))
+            end=await find_recovery_end(log, before=_parse_single_gtid("before", request.before))
         )
     if request.after is not None:
-        return FoundEnd(end=await find_end(log, after=_parse_single_gtid("after", request.after)))
+        return FoundEnd(
+            end=await find_recovery_end(log, after=_parse_single_gtid("after", request.after))
+        )
     assert request.until is not None, "validated"
-    return await find_moment(log, parse_time(request.until), received_until=received_until)
+    return await find_end_at_time(log, parse_time(request.until), received_until=received_until)
 
 
-async def _backup(log: Readable, request: PlanRecovery) -> GtidSet:
+async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -> GtidSet:
     if request.backup_gtids is None:
         return await gtids_before_position(log, request.backup_file, request.backup_position)
     try:
@@ -347,39 +370,45 @@ async def _backup(log: Readable, request: PlanRecovery) -> GtidSet:
         raise BadRequestError(f"backup_gtids: {error}") from error
 
 
-async def _stops(log: Readable, left_out: GtidSet) -> list[tuple[GtidSet, GtidSet]]:
+async def _locate_skipped_transactions(
+    log: ReadableBinlog, left_out: GtidSet
+) -> list[tuple[GtidSet, GtidSet]]:
     """Return for each skipped transaction the GTID set executed before it and its own GTID, in log
     order.
     """
-    if is_many(left_out):
+    if has_too_many_to_list(left_out):
         return []
-    found = [(*await _before(log, gtid), gtid) for gtid in split_unless_many(left_out)]
+    found = [
+        (*await _locate_transaction_start(log, gtid), gtid) for gtid in split_unless_many(left_out)
+    ]
     found.sort(key=itemgetter(0))
     return [(before, gtids) for _, before, gtids in found]
 
 
-async def _before(log: Readable, gtid: GtidSet) -> tuple[tuple[int, int], GtidSet]:
+async def _locate_transaction_start(
+    log: ReadableBinlog, gtid: GtidSet
+) -> tuple[tuple[int, int], GtidSet]:
     """Return where a transaction begins, as file ordinal and position, and the GTID set executed
     before it.
     """
     try:
-        end = await find_end(log, before=gtid)
+        end = await find_recovery_end(log, before=gtid)
     except NothingBeforeError:
         return (0, 0), purged_before_first_file(log.state)
     return (end.ordinal, end.position), end.executed
 
 
-def _dependent_data(found: DependentTransaction) -> LaterData:
+def _describe_dependent_transaction(found: DependentTransaction) -> LaterData:
     return LaterData(
         gtid=found.gtid,
-        time=time_text(found.time / MICROSECONDS),
+        time=time_text(found.time / MICROSECONDS_PER_SECOND),
         kind=found.finding.kind,
         tables=list(map(str, found.finding.tables)),
         is_doubtful=found.finding.dependence is Dependence.DOUBTFUL,
     )
 
 
-def _left_out_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
+def _skipped_gtids_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
     """Return the transactions that a later source left out, but that this backup may still contain.
 
     The backup may contain them unless it has a transaction of the server that left them out. That
@@ -388,27 +417,27 @@ def _left_out_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) 
     """
     found, unknown = GtidSet(), state.left_out
     for each in state.choice.restored if state.choice is not None else ():
-        unknown = unknown.subtract(decoded(each.left_out))
-        if _has_none(backup, written_by(each.server_uuid, state.executed)):
-            found.update(decoded(each.left_out).intersect(state.left_out))
+        unknown = unknown.subtract(decode_optional_gtid_set(each.left_out))
+        if _backup_lacks_all(backup, select_gtids_written_by(each.server_uuid, state.executed)):
+            found.update(decode_optional_gtid_set(each.left_out).intersect(state.left_out))
     unknown = unknown.union(state.restored_given_up)
     if unknown and whole.files and state.source is not None:
         # Consider only the binlog files of the current source (its epoch), because the same server
         # may have been the source earlier, before it was rebuilt.
         first = next(row for row in whole.files if row.epoch == whole.files[-1].epoch)
         before = GtidSet.decode(whole.previous_gtids(first))
-        written = written_by(state.source.source_uuid, whole.executed.subtract(before))
-        if not _has_none(backup, written):
+        written = select_gtids_written_by(state.source.source_uuid, whole.executed.subtract(before))
+        if not _backup_lacks_all(backup, written):
             unknown = unknown.subtract(before)
     found.update(unknown)
-    return found.subtract(lacking(backup, found))
+    return found.subtract(find_missing_gtids(backup, found))
 
 
-def _has_none(backup: GtidSet, gtids: GtidSet) -> bool:
-    return lacking(backup, gtids) == gtids
+def _backup_lacks_all(backup: GtidSet, gtids: GtidSet) -> bool:
+    return find_missing_gtids(backup, gtids) == gtids
 
 
-def _file_time(log: Readable, request: PlanRecovery) -> str | None:
+def _backup_binlog_file_time(log: ReadableBinlog, request: PlanRecovery) -> str | None:
     for file in log.state.files if request.backup_file else ():
         is_named = request.backup_file in {file.name, file.served_name}
         if is_named and request.backup_position <= file.end_position:
@@ -418,16 +447,18 @@ def _file_time(log: Readable, request: PlanRecovery) -> str | None:
 
 def _parse_gtid_list(field: str, texts: list[str]) -> GtidSet:
     try:
-        found = from_request(texts)
+        found = decode_gtids_from_request(texts)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"{field}: {error}") from error
-    if found.count() > SELECTED_MAX:
-        raise BadRequestError(f"{field}: at most {SELECTED_MAX:,} transactions can be left out")
+    if found.count() > SELECTED_TRANSACTIONS_MAX:
+        raise BadRequestError(
+            f"{field}: at most {SELECTED_TRANSACTIONS_MAX:,} transactions can be left out"
+        )
     return found
 
 
 def _parse_single_gtid(field: str, text: str) -> GtidSet:
     try:
-        return one_transaction(text)
+        return parse_single_gtid(text)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"{field}: {error}") from error

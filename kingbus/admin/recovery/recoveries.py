@@ -28,34 +28,34 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
-    CHANGE,
+    CHANGE_ERROR_STATUSES,
     LeaderCall,
     LeaderRoute,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, plan
-from kingbus.admin.users.capture import check_size
+from kingbus.admin.users.capture import check_total_table_list_size
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import parse_time
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, User, UserChanges
-from kingbus.recovery.left_out import from_request, listed
+from kingbus.recovery.left_out import decode_gtids_from_request, listed
 from kingbus.relay.log_end import last_commit_second
 from kingbus.relay.relays import Relays
-from kingbus.relay.served_rows import gtids_of
-from kingbus.replicas.nodes.source_nodes import listening
-from kingbus.search.ends import FoundEnd, find_end, find_moment
+from kingbus.relay.served_rows import decode_cached_gtid_set
+from kingbus.replicas.nodes.source_nodes import iter_listener_addresses
+from kingbus.search.ends import FoundEnd, find_end_at_time, find_recovery_end
 from kingbus.search.question import transactions
-from kingbus.search.whole_log import whole_log
-from kingbus.state.contents import copy_of
+from kingbus.search.whole_log import open_log_with_archive
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.recoveries import recoveries
 from kingbus.state.relay_state import RelayState
 
-UNUSED_SECONDS: Final = 7 * 86400
+UNUSED_RECOVERY_EXPIRY_SECONDS: Final = 7 * 86400
 """How long a point-in-time recovery stays valid before its server first connects. The time is long,
 because restoring a backup may take days.
 """
@@ -63,13 +63,13 @@ RECOVERIES_MAX: Final = 32
 """The most point-in-time recoveries that may exist at once. Each adds its GTID set to every stored
 copy of the cluster's state.
 """
-QUIET_SECONDS_MAX: Final = 15.0
+IDLE_SOURCE_WAIT_SECONDS_MAX: Final = 15.0
 """How long to wait for an idle source to confirm that it has no more events. It sends a heartbeat
 every 5 s.
 """
 QUIET_SECONDS_BETWEEN: Final = 0.5
 PATH: Final = "/recoveries"
-STORE: Final = "/internal/recoveries"
+STORE_RECOVERY_PATH: Final = "/internal/recoveries"
 
 _log = get_logger("admin")
 
@@ -86,13 +86,13 @@ class RecoveryRecords:
         # same state.
         self._lock = trio.Lock()
 
-    def _stored(self, name: str) -> User:
+    def _require_recovery_user(self, name: str) -> User:
         user = self._relays.state.users.get(name)
         if user is None or not user.HasField("end"):
             raise NotFoundError(f"no such recovery: {name}", hint="see kingbus recover list")
         return user
 
-    @LeaderCall("POST", STORE)
+    @LeaderCall("POST", STORE_RECOVERY_PATH)
     async def store(self, body: object) -> str:
         """Store the temporary user of a new point-in-time recovery. Repeating the call changes
         nothing.
@@ -110,11 +110,11 @@ class RecoveryRecords:
                     hint="see kingbus recover list, and kingbus recover remove",
                 )
             if stored != user:
-                check_size([*users.values(), user])
-                await self._propose(UserChanges(users=[user]))
+                check_total_table_list_size([*users.values(), user])
+                await self._propose_user_changes(UserChanges(users=[user]))
         return ""
 
-    @LeaderCall("PUT", STORE)
+    @LeaderCall("PUT", STORE_RECOVERY_PATH)
     async def renew(self, request: schema.RenewRecovery) -> str:
         """Set the time at which a point-in-time recovery expires. Does nothing if the recovery was
         removed meanwhile.
@@ -122,9 +122,9 @@ class RecoveryRecords:
         async with self._lock:
             stored = self._relays.state.users.get(request.name)
             if stored is not None and stored.HasField("end") and stored.expires != request.expires:
-                user = copy_of(stored)
+                user = copy_protobuf_message(stored)
                 user.expires = request.expires
-                await self._propose(UserChanges(users=[user]))
+                await self._propose_user_changes(UserChanges(users=[user]))
         return ""
 
     @LeaderRoute(
@@ -133,20 +133,20 @@ class RecoveryRecords:
         role=Role.OPERATE,
         summary="Remove a recovery",
         description="Its user is dropped, and the user's connections end.",
-        repeat=Repeat(refused=404),
+        repeat=RepeatedRequestRule(refused=404),
     )
     async def remove(self, request: schema.NameRecovery) -> str:
         async with self._lock:
-            self._stored(request.name)
-            await self._propose(UserChanges(dropped=[request.name]))
+            self._require_recovery_user(request.name)
+            await self._propose_user_changes(UserChanges(dropped=[request.name]))
             _log.info("recovery removed", name=request.name)
         return ""
 
-    async def _propose(self, changes: UserChanges) -> None:
+    async def _propose_user_changes(self, changes: UserChanges) -> None:
         await propose(self._node, self._relays.state, Command(user_changes=changes))
 
 
-class Recoveries:
+class RecoveryOperations:
     """Plans and begins point-in-time recoveries. These operations run on the node that received the
     request, which searches its own log and the archive for the target transaction or time.
     """
@@ -175,7 +175,7 @@ class Recoveries:
         role=Role.REPLICATION,
         summary="Plan a recovery from a backup to a chosen end",
         description="Uses this node's log and archive; changes nothing.",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
         changes_nothing=True,
         is_large=True,
         ends_with_client=True,
@@ -189,7 +189,7 @@ class Recoveries:
         received_until = None
         if request.until is not None:
             until = parse_time(request.until)
-            received_until = await self._received_until(request.channel, until)
+            received_until = await self._wait_for_received_time(request.channel, until)
         with contextlib.suppress(KingbusError):
             await catch_up(self._node)
         channel = self._channel(request.channel)
@@ -213,7 +213,7 @@ class Recoveries:
         description="Creates a user that sees the log as it was right before or after a "
         "transaction, or at a time: complete transactions, and never anything later. The password "
         "is shown only once.",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
     )
     async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
         """Begin a point-in-time recovery: find the requested transaction or time, and create a
@@ -226,7 +226,7 @@ class Recoveries:
                 hint="commit an empty transaction for each of them on the server",
             )
         end = found.end
-        left_out = from_request(request.without)
+        left_out = decode_gtids_from_request(request.without)
         # Put into the user's name whether transactions are skipped, because the restored server
         # still shows that name after the recovery has been removed.
         kind = "recovery-without" if left_out else "recovery"
@@ -234,11 +234,11 @@ class Recoveries:
         user = await trio.to_thread.run_sync(new_user, name, password)
         user.channel = self._channel(request.channel).relay.state.channel
         user.end.CopyFrom(end.to_record())
-        user.expires = int(time.time()) + UNUSED_SECONDS
+        user.expires = int(time.time()) + UNUSED_RECOVERY_EXPIRY_SECONDS
         user.left_out = left_out.encode() if left_out else b""
         user.empties = request.empties
         user.tables[:] = request.only or ()
-        await self._forward("POST", STORE, user)
+        await self._forward("POST", STORE_RECOVERY_PATH, user)
         _log.info("recovery begun", name=name, file=end.file, position=end.position)
         return replies.NewRecoveryData(
             **dict(self._data(user)),
@@ -253,23 +253,25 @@ class Recoveries:
         """
         received_until = None
         if request.until is not None:
-            received_until = await self._received_until(request.channel, request.until_seconds)
+            received_until = await self._wait_for_received_time(
+                request.channel, request.until_seconds
+            )
         await catch_up(self._node)
         channel = self._channel(request.channel)
-        log = await whole_log(channel.relay, channel.archive)
+        log = await open_log_with_archive(channel.relay, channel.archive)
         if request.before is not None:
-            return FoundEnd(end=await find_end(log, before=transactions(request.before)))
+            return FoundEnd(end=await find_recovery_end(log, before=transactions(request.before)))
         if request.after is not None:
-            return FoundEnd(end=await find_end(log, after=transactions(request.after)))
-        return await find_moment(log, request.until_seconds, received_until=received_until)
+            return FoundEnd(end=await find_recovery_end(log, after=transactions(request.after)))
+        return await find_end_at_time(log, request.until_seconds, received_until=received_until)
 
-    async def _received_until(self, channel: str, until: float) -> float | None:
+    async def _wait_for_received_time(self, channel: str, until: float) -> float | None:
         """Return the time up to which the relay has all of the source's transactions, or None if
         unknown.
 
         If `until` has only just passed, wait until the source confirms that there was nothing more.
         """
-        deadline = trio.current_time() + QUIET_SECONDS_MAX
+        deadline = trio.current_time() + IDLE_SOURCE_WAIT_SECONDS_MAX
         while True:
             try:
                 status = await self._sources.receiver(channel)
@@ -282,7 +284,7 @@ class Recoveries:
             # transaction's time is never later than its receipt.
             ahead = max(0, status.get("clock_difference_seconds") or 0)
             found = parse_time(text) - ahead if text else None
-            is_just_over = 0 <= time.time() - until < QUIET_SECONDS_MAX
+            is_just_over = 0 <= time.time() - until < IDLE_SOURCE_WAIT_SECONDS_MAX
             is_known = found is not None and found >= until
             if is_known or not is_just_over or status["status"] != "running":
                 return found
@@ -299,7 +301,7 @@ class Recoveries:
         """Ask the leader to set the time at which a point-in-time recovery expires. Does nothing if
         there is no such recovery.
         """
-        await self._forward("PUT", STORE, {"name": name, "expires": expires})
+        await self._forward("PUT", STORE_RECOVERY_PATH, {"name": name, "expires": expires})
 
     async def remove(self, name: str) -> None:
         """Ask the leader to remove a point-in-time recovery and its user. Raises NotFoundError."""
@@ -315,24 +317,24 @@ class Recoveries:
             channel=channel,
             end=replies.LogEndData(
                 time=schema.time_text(user.end.time),
-                gtid_set=_text_of(user.end.executed),
+                gtid_set=_format_encoded_gtid_set(user.end.executed),
                 file=user.end.file_name,
                 position=user.end.position,
             ),
             addresses=addresses(of_channel, self._node, self._relays.state),
             expires=schema.time_text(user.expires),
-            without=listed(gtids_of(user.left_out)) if user.left_out else [],
+            without=listed(decode_cached_gtid_set(user.left_out)) if user.left_out else [],
             empties=user.empties,
             only=list(user.tables),
         )
 
 
 @lru_cache(maxsize=RECOVERIES_MAX)
-def _text_of(encoded: bytes) -> str:
+def _format_encoded_gtid_set(encoded: bytes) -> str:
     """Format an encoded GTID set as text. The result is cached, because large sets are slow to
     format.
     """
-    return str(gtids_of(encoded))
+    return str(decode_cached_gtid_set(encoded))
 
 
 def addresses(state: RelayState, node: RaftDriver, default: RelayState) -> list[str]:
@@ -345,8 +347,8 @@ def addresses(state: RelayState, node: RaftDriver, default: RelayState) -> list[
     status = node.status()
     up, leader = status.up, status.leader_id
     found = sorted(
-        list(listening(state, node.cluster, default.members))
-        or listening(default, node.cluster, default.members),
+        list(iter_listener_addresses(state, node.cluster, default.members))
+        or iter_listener_addresses(default, node.cluster, default.members),
         key=lambda each: (each[0].id not in up, each[0].id == leader),
     )
     return [str(address) for _, address in found]

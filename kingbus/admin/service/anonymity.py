@@ -11,37 +11,37 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-OF_CLUSTER_HINT: Final = (
+CLUSTER_NEEDS_AUTH_HINT: Final = (
     "this cluster requires credentials at every member: use an account, or the token of a member "
     "that has an auth.token-file"
 )
 
 
 @dataclass(slots=True)
-class _Mark:
+class _AnonymousFlag:
     is_set: bool
 
 
-_MARK: ContextVar[_Mark | None] = ContextVar("anonymous", default=None)
+_ANONYMOUS_FLAG_CONTEXT: ContextVar[_AnonymousFlag | None] = ContextVar("anonymous", default=None)
 
 
 @contextmanager
-def marked(*, anonymous: bool) -> Iterator[None]:
+def mark_request_anonymous(*, anonymous: bool) -> Iterator[None]:
     """Record for all work in this block whether the admin request that it serves came without
     credentials, so that forwarding can tell the leader.
     """
-    mark = _Mark(anonymous)
-    before = _MARK.set(mark)
+    mark = _AnonymousFlag(anonymous)
+    before = _ANONYMOUS_FLAG_CONTEXT.set(mark)
     try:
         yield
     finally:
         # Clear the mark, because tasks that the request has started inherit it and may outlive the
         # request.
         mark.is_set = False
-        _MARK.reset(before)
+        _ANONYMOUS_FLAG_CONTEXT.reset(before)
 
 
-def is_anonymous() -> bool:
+def is_anonymous_request() -> bool:
     """Return whether the current task works for a request without credentials."""
-    mark = _MARK.get()
+    mark = _ANONYMOUS_FLAG_CONTEXT.get()
     return mark is not None and mark.is_set

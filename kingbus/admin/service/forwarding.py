@@ -28,10 +28,16 @@ from kingbus.admin.api.errors import (
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.validation import validated
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common.operation import Applied, LeaderCall, Operation, Repeat, invoke
-from kingbus.admin.common.proposals import require_version
-from kingbus.admin.files.purges import PURGE
-from kingbus.admin.service.anonymity import OF_CLUSTER_HINT, is_anonymous
+from kingbus.admin.common.operation import (
+    AppliedState,
+    LeaderCall,
+    Operation,
+    RepeatedRequestRule,
+    call_with_named_arguments,
+)
+from kingbus.admin.common.proposals import require_command_version
+from kingbus.admin.files.purges import PURGE_PATH
+from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT, is_anonymous_request
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.errors import NotLeaderError, ProposalLostError
@@ -39,31 +45,31 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.relays import Relays
 from kingbus.state.authentication import cluster_authentication
-from kingbus.state.command import version_of_part
-from kingbus.texts import for_channel
+from kingbus.state.command import min_version_for_message
+from kingbus.texts import add_channel_option
 from kingbus.transport.errors import PeerUnreachableError
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")
 
-CALL_METHOD = "admin"
+FORWARD_RPC_METHOD = "admin"
 """The name of the peer call that carries a forwarded admin request."""
 # This limits a request that is forwarded to the leader. Checking a source takes up to 10 s there,
 # and the rest is for committing the change.
-CALL_SECONDS_MAX = 20.0
-APPLY_SECONDS_MAX = 10.0
+FORWARDED_CALL_SECONDS_MAX = 20.0
+LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
 _RETRY_SECONDS = 0.05
 # These statuses are used only between members. Both ask for a retry: the first because nothing was
 # done, the second because the outcome is unknown.
-_NOT_LEADER = 421
-_OUTCOME_UNKNOWN = 520
+_STATUS_NOT_LEADER = 421
+_STATUS_OUTCOME_UNKNOWN = 520
 
 
 class _OutcomeUnknownError(KingbusError):
     """A request was sent to the leader, but it is unknown whether the leader has performed it."""
 
 
-class Forwarding:
+class LeaderForwarding:
     """Both sides of forwarding: sends a request to the leader, and performs it when this node
     leads.
 
@@ -117,10 +123,10 @@ class Forwarding:
         unchecked.
         """
         if isinstance(body, Message):
-            require_version(self._node, self._relays.state, version_of_part(body))
+            require_command_version(self._node, self._relays.state, min_version_for_message(body))
             body = packed(body)
         seconds_left = 2 * self._election_timeout
-        deadline = trio.current_time() + CALL_SECONDS_MAX
+        deadline = trio.current_time() + FORWARDED_CALL_SECONDS_MAX
         operation = self.known.get((method, path))
         unknown: _OutcomeUnknownError | None = None
         while True:
@@ -134,7 +140,9 @@ class Forwarding:
                     raise UnavailableError(str(error), hint=hint) from error
             except KingbusError as error:
                 repeat = operation.repeat if operation is not None else None
-                if unknown is None or not await self._is_done(repeat, body, error):
+                if unknown is None or not await self._did_first_attempt_succeed(
+                    repeat, body, error
+                ):
                     raise
                 assert repeat is not None
                 return repeat.answer(self._applied(body), body)
@@ -164,10 +172,10 @@ class Forwarding:
         if status.leader_id == status.member_id:
             if not self._node.leadership.is_ready:
                 return False, None
-            if is_anonymous():
+            if is_anonymous_request():
                 self._check_anonymous_allowed()
             try:
-                data = await self._perform(method, path, body)
+                data = await self._perform_as_leader(method, path, body)
             except (NotLeaderError, ProposalDroppedError):
                 return False, None
             except ProposalLostError as error:
@@ -183,12 +191,12 @@ class Forwarding:
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
         fields = {"method": method, "path": path, "body": body, "lists_files": True}
-        if is_anonymous():
+        if is_anonymous_request():
             fields["anonymous"] = True
         request = json.dumps(fields).encode()
         try:
             reply = await self._transport.call(
-                leader_id, CALL_METHOD, request, timeout=CALL_SECONDS_MAX
+                leader_id, FORWARD_RPC_METHOD, request, timeout=FORWARDED_CALL_SECONDS_MAX
             )
         except PeerUnreachableError as error:
             if error.was_sent:
@@ -199,9 +207,9 @@ class Forwarding:
         if reply.status != 200:
             raise ForwardedError(reply.status, f"the leader does not answer: {reply.message}")
         answer = json.loads(reply.body)
-        if answer["status"] == _NOT_LEADER:
+        if answer["status"] == _STATUS_NOT_LEADER:
             return False, None
-        if answer["status"] == _OUTCOME_UNKNOWN:
+        if answer["status"] == _STATUS_OUTCOME_UNKNOWN:
             raise _OutcomeUnknownError(answer["body"]["message"])
         if answer["status"] != 200:
             message, code = answer["body"]["message"], code_in(answer["body"])
@@ -231,18 +239,20 @@ class Forwarding:
         present = {member.id for member in self._node.cluster}
         if cluster_authentication(self._relays.state.members, present).required:
             raise UnauthorizedError(
-                "this needs a bearer token, or a name and a password", hint=OF_CLUSTER_HINT
+                "this needs a bearer token, or a name and a password", hint=CLUSTER_NEEDS_AUTH_HINT
             )
 
-    def _applied(self, body: Any) -> Applied:
+    def _applied(self, body: Any) -> AppliedState:
         name = body.get("channel", "") if isinstance(body, dict) else ""
-        return Applied(
+        return AppliedState(
             cluster=self._node.cluster,
             state=self._relays.state,
             channel=self._channel(name).relay.state,
         )
 
-    async def _is_done(self, repeat: Repeat | None, body: Any, refusal: KingbusError) -> bool:
+    async def _did_first_attempt_succeed(
+        self, repeat: RepeatedRequestRule | None, body: Any, refusal: KingbusError
+    ) -> bool:
         """Return whether a repeated request was refused only because the first attempt had
         succeeded.
         """
@@ -254,7 +264,7 @@ class Forwarding:
 
     async def _wait_applied(self, index: int, *, is_read: bool = False) -> None:
         applied = False
-        with trio.move_on_after(APPLY_SECONDS_MAX):
+        with trio.move_on_after(LOCAL_APPLY_WAIT_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
 
                 async def wait_for_node() -> None:
@@ -287,18 +297,20 @@ class Forwarding:
                 raise NotLeaderError(self._node.status().leader_id)
             if request.get("anonymous"):
                 self._check_anonymous_allowed()
-            data = await self._perform(request["method"], request["path"], request["body"])
+            data = await self._perform_as_leader(
+                request["method"], request["path"], request["body"]
+            )
             index = self._relays.applied_index
-            if request["path"] == PURGE and not request.get("lists_files"):
+            if request["path"] == PURGE_PATH and not request.get("lists_files"):
                 # An older member passes this reply on unchanged, so the leader must list the
                 # remaining files.
                 pieces = self._files(request["body"].get("channel", ""))
                 data = [file.model_dump() async for piece in pieces for file in piece]
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}
         except (NotLeaderError, ProposalDroppedError) as error:
-            answer = {"status": _NOT_LEADER, "body": body_of(error), "applied_index": 0}
+            answer = {"status": _STATUS_NOT_LEADER, "body": body_of(error), "applied_index": 0}
         except ProposalLostError as error:
-            status = _NOT_LEADER if error.outcome_known else _OUTCOME_UNKNOWN
+            status = _STATUS_NOT_LEADER if error.outcome_known else _STATUS_OUTCOME_UNKNOWN
             message = f"the outcome is unknown: {error}"
             answer = {"status": status, "body": {"message": message}, "applied_index": 0}
         except KingbusError as error:
@@ -310,7 +322,7 @@ class Forwarding:
             answer = {"status": 500, "body": {"message": message}, "applied_index": 0}
         return json.dumps(answer).encode()
 
-    async def _perform(self, method: str, path: str, body: object) -> Any:
+    async def _perform_as_leader(self, method: str, path: str, body: object) -> Any:
         """Perform an operation as the leader.
 
         Raises KingbusErrors; NotLeaderError (nothing was done) when another node leads.
@@ -319,8 +331,8 @@ class Forwarding:
         if operation is None:
             raise NotFoundError(f"no such operation: {method} {path}", code=NO_SUCH_OPERATION)
         if operation.needs_peer_port:
-            self._check_peer_port()
-        name, body = _without_channel(body)
+            self._require_peer_port()
+        name, body = _split_channel_from_body(body)
         if name and not operation.takes_channel:
             raise BadRequestError(f"{method} {path} takes no channel")
         if operation.takes_channel and self._has_identity and not await self._has_identity():
@@ -330,14 +342,14 @@ class Forwarding:
         request = validated(operation.body, body) if operation.body is not None else None
         try:
             subject = operation.subject(name)
-            return await invoke(
+            return await call_with_named_arguments(
                 operation.perform, subject, request=request, body=body, channel=name
             )
         except KingbusError as error:
-            error.hint = for_channel(error.hint, name)
+            error.hint = add_channel_option(error.hint, name)
             raise
 
-    def _check_peer_port(self) -> None:
+    def _require_peer_port(self) -> None:
         own = self._node.cluster.get(self._node.status().member_id)
         if own is not None and not own.has_peer_port:
             raise ConflictError(
@@ -346,7 +358,7 @@ class Forwarding:
             )
 
 
-def _without_channel(body: object) -> tuple[str, object]:
+def _split_channel_from_body(body: object) -> tuple[str, object]:
     """Split a request body into the channel's name and the remaining fields."""
     if not isinstance(body, dict) or "channel" not in body:
         return "", body

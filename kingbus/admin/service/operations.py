@@ -12,41 +12,41 @@ from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import LeaderStatus
-from kingbus.admin.channels.servers import ServerOperations, ServerRecords
+from kingbus.admin.channels.servers import ListenerConfigStore, ServerOperations
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import SourceReporter
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.audit import Audit, AuditRecords
 from kingbus.admin.common.catch_up import catch_up
-from kingbus.admin.common.operation import Operation, operations_in, operations_of
+from kingbus.admin.common.operation import Operation, operations_of_class, operations_of_objects
 from kingbus.admin.failover.guards import Guards
 from kingbus.admin.failover.instances import Instances
 from kingbus.admin.failover.promotions import Promotions
-from kingbus.admin.failover.reach import ReachCalls
+from kingbus.admin.failover.reach import SourceProbeRpc
 from kingbus.admin.failover.stored_source import StoredSource
-from kingbus.admin.failover.suspects import Suspects
+from kingbus.admin.failover.suspects import SuspectServerOperations
 from kingbus.admin.files.archive import ArchiveOperations
-from kingbus.admin.files.backups import Backups
+from kingbus.admin.files.backups import BackupOperations
 from kingbus.admin.files.binlog_files import BinlogFiles
-from kingbus.admin.files.purges import Purges
+from kingbus.admin.files.purges import PurgeOperations
 from kingbus.admin.files.storage import StorageOperations
 from kingbus.admin.journal.reader import JournalReader
-from kingbus.admin.keys.rotation import Rotation
+from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokens
 from kingbus.admin.members.renewal import MemberReplacement
-from kingbus.admin.recovery.recoveries import Recoveries, RecoveryRecords
-from kingbus.admin.service.forwarding import Forwarding
-from kingbus.admin.status.backlogs import Backlogs
+from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryRecords
+from kingbus.admin.service.forwarding import LeaderForwarding
+from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.cluster_status import ClusterStatus
-from kingbus.admin.status.examiner import AskPorts, Examiner
-from kingbus.admin.status.history import History
+from kingbus.admin.status.examiner import AdminPortProber, ClusterHealthChecker
+from kingbus.admin.status.history import ThroughputHistory
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.admin.status.node_status import NodeOperations
-from kingbus.admin.users.capture_checks import option_warnings
+from kingbus.admin.users.capture_checks import capture_option_warnings
 from kingbus.admin.users.changes import UserOperations, UserRecords
 from kingbus.admin.users.logins import Logins
-from kingbus.admin.users.source_logins import SourceLogins
+from kingbus.admin.users.source_logins import SourceLoginChecker
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
@@ -79,7 +79,7 @@ class NodeServices:
     """
     reload: Callable[[], Awaitable[Sequence[str]]] | None = None
     """Reads the password files again; returns a sentence for each password that is not used."""
-    ask_ports: AskPorts = lambda _members: {}
+    ask_ports: AdminPortProber = lambda _members: {}
     """Checks through their admin ports whether unreachable members are running."""
     storage: StorageOperations | None = None
     archive_checks: "ArchiveChecks | None" = None
@@ -107,7 +107,7 @@ class Operations:
         transport: Transport,
         channels: Callable[[], Mapping[str, Channel]],
         purger: Purger,
-        rotation: Rotation,
+        rotation: KeyRotationOperations,
         election_timeout: float,
         health: NodeHealth,
         services: NodeServices,
@@ -117,7 +117,7 @@ class Operations:
         self._services = services
         channel, keys = self.channel, rotation.keys
         files = BinlogFiles(channel)
-        self.forwarding = Forwarding(
+        self.forwarding = LeaderForwarding(
             node=node,
             relays=relays,
             transport=transport,
@@ -136,7 +136,7 @@ class Operations:
             held=lambda: relays.state.audit,
             forward=forward,
             ended=self.node_ended,
-            state_of=partial(_state_of, relays),
+            state_of=partial(_channel_state_by_name, relays),
         )
         self.journal = JournalReader(relays)
         self.members = MemberOperations(
@@ -160,9 +160,9 @@ class Operations:
                 states=lambda: [each.relay.state for each in channels().values()],
             ),
         )
-        self.servers = ServerRecords(node=node, relays=relays, forward=forward)
+        self.servers = ListenerConfigStore(node=node, relays=relays, forward=forward)
         user_records = UserRecords(node=node, relays=relays, keys=keys)
-        rotation.resealers.append(user_records.reseal)
+        rotation.resealers.append(user_records.reencrypt_source_passwords)
         self.users = UserOperations(
             node=node,
             states=lambda: {name: each.relay.state for name, each in channels().items()},
@@ -181,7 +181,7 @@ class Operations:
         self.channels = ChannelOperations(
             node=node, relays=relays, channels=channels, purger=purger, users=user_records
         )
-        self.backlogs = Backlogs(node=node, transport=transport, channels=channels)
+        self.backlogs = BacklogMeter(node=node, transport=transport, channels=channels)
         self.cluster_status = ClusterStatus(
             backlogs=self.backlogs,
             version=version,
@@ -191,17 +191,17 @@ class Operations:
             health=health,
             seen=purger.seen,
         )
-        self.history = History(node=node, transport=transport, channels=channels)
+        self.history = ThroughputHistory(node=node, transport=transport, channels=channels)
         self.sources = SourceStatus(
             channel=channel,
             forward=forward,
             replica_addresses=self.cluster_status.replica_addresses,
         )
-        self.reach = ReachCalls(transport, lambda name: channel(name).source.reach)
+        self.reach = SourceProbeRpc(transport, lambda name: channel(name).source.reach)
         self.archive = ArchiveOperations(
             channel=channel, checks=services.archive_checks, attempt=self.forwarding.attempt
         )
-        self.examiner = Examiner(
+        self.examiner = ClusterHealthChecker(
             name=name,
             members=self.members.cluster,
             channels=channels,
@@ -210,7 +210,7 @@ class Operations:
             archive=self.archive,
             ask_ports=services.ask_ports,
         )
-        self.recoveries = Recoveries(
+        self.recoveries = RecoveryOperations(
             node=node, relays=relays, channel=channel, forward=forward, sources=self.sources
         )
         self.node = NodeOperations(
@@ -227,7 +227,7 @@ class Operations:
         )
 
         self._all = [
-            *operations_in(
+            *operations_of_objects(
                 self.node,
                 self.members,
                 self.cluster_status,
@@ -243,11 +243,13 @@ class Operations:
                 self.channels,
                 self.users,
                 user_records,
-                SourceLogins(state=lambda: relays.state, access=self._source_access),
+                SourceLoginChecker(
+                    state=lambda: relays.state, access=self._source_access_for_channel
+                ),
                 self.audit,
                 AuditRecords(node=node, relays=relays),
                 self.journal,
-                Backups(
+                BackupOperations(
                     node=node,
                     relays=relays,
                     checks=services.archive_checks,
@@ -255,38 +257,42 @@ class Operations:
                 ),
                 self.sources,
             ),
-            *operations_of(
+            *operations_of_class(
                 SourceOperations, lambda name: channel(name).source, is_per_channel=True
             ),
-            *operations_of(
+            *operations_of_class(
                 Promotions, lambda name: channel(name).source.promotions, is_per_channel=True
             ),
-            *operations_of(
+            *operations_of_class(
                 Instances, lambda name: channel(name).source.instances, is_per_channel=True
             ),
-            *operations_of(
-                Suspects, lambda name: channel(name).source.suspects, is_per_channel=True
+            *operations_of_class(
+                SuspectServerOperations,
+                lambda name: channel(name).source.suspects,
+                is_per_channel=True,
             ),
-            *operations_of(
+            *operations_of_class(
                 StoredSource, lambda name: channel(name).source.stored, is_per_channel=True
             ),
-            *operations_of(
+            *operations_of_class(
                 LeaderStatus, lambda name: channel(name).source.status, is_per_channel=True
             ),
-            *operations_of(Guards, lambda name: channel(name).source.guards, is_per_channel=True),
-            *operations_of(
+            *operations_of_class(
+                Guards, lambda name: channel(name).source.guards, is_per_channel=True
+            ),
+            *operations_of_class(
                 SourceReporter, lambda name: channel(name).reporter, is_per_channel=True
             ),
-            *operations_in(
+            *operations_of_objects(
                 ServerOperations(node=node, relays=relays, channel=channel, users=self.users),
                 self.servers,
                 files,
                 self.archive,
-                Purges(channel=channel, purger=purger, files=files, forward=forward),
+                PurgeOperations(channel=channel, purger=purger, files=files, forward=forward),
                 self.recoveries,
                 RecoveryRecords(node=node, relays=relays),
             ),
-            *operations_of(StorageOperations, self._storage),
+            *operations_of_class(StorageOperations, self._require_storage_operations),
         ]
         self.forwarding.register(self._all)
 
@@ -302,24 +308,24 @@ class Operations:
             raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
         return channel
 
-    def _source_access(self, name: str) -> SourceAccess | None:
+    def _source_access_for_channel(self, name: str) -> SourceAccess | None:
         channel = self._channels().get(name)
         return None if channel is None else channel.listener.source_access
 
     async def _user_option_warnings(self, user: User, name: str) -> list[str]:
         channel = self.channel(name)
         folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-        return await option_warnings(
+        return await capture_option_warnings(
             user, channel.relay, channel.listener.source_access, ignore_case=folds
         )
 
-    def _storage(self, _channel: str) -> StorageOperations:
+    def _require_storage_operations(self, _channel: str) -> StorageOperations:
         if self._services.storage is None:
             raise ConflictError("the log of this node is not open")
         return self._services.storage
 
 
-def _state_of(relays: Relays, channel: str) -> RelayState | None:
+def _channel_state_by_name(relays: Relays, channel: str) -> RelayState | None:
     """Return the state of the channel with this name; None if there is no such channel."""
     if not channel:
         return relays.state

@@ -15,28 +15,28 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.users import ServerUser, has_password, is_native, new_user
+from kingbus.accounts.users import ServerUser, allows_native_password, has_password, new_user
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
 from kingbus.admin.api.validation import validated
 from kingbus.admin.channels.source import (
-    CHANGE_SOURCE,
-    FORGET_SOURCE,
-    START_SOURCE,
-    STOP_SOURCE,
+    CHANGE_SOURCE_PATH,
+    FORGET_SOURCE_PATH,
+    START_SOURCE_PATH,
+    STOP_SOURCE_PATH,
 )
-from kingbus.admin.channels.source_change import changed_source
-from kingbus.admin.failover.approvals import NamedServers, approving
-from kingbus.admin.failover.instances import NOTE_FILTERED
-from kingbus.admin.files.purges import PURGE
+from kingbus.admin.channels.source_change import apply_change_source_sql
+from kingbus.admin.failover.approvals import ApprovalChange, update_approvals_around
+from kingbus.admin.failover.instances import FILTERED_REPLICA_PATH
+from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.users.changes import send_user_change
 from kingbus.admin.users.plan import (
+    encode_password_verifiers,
+    list_users_for_listener,
     listener_user_names,
-    users_at,
-    verifiers_of,
-    with_passwords,
-    without_users,
+    remove_listener_users,
+    set_listener_passwords,
 )
 from kingbus.errors import KingbusError
 from kingbus.mysql.auth import VerifierError
@@ -44,11 +44,11 @@ from kingbus.mysql.errors import (
     MySQLError,
     cannot_create_by_grant,
     internal_error,
+    no_source_configured_error,
     no_such_grant,
-    not_a_replica,
-    receiver_is_running,
-    replication_is_running,
-    unfit_password,
+    password_policy_error,
+    receiver_running_error,
+    replication_running_error,
     unknown_log_file,
     user_operation_failed,
 )
@@ -57,11 +57,11 @@ from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.server.served_properties import ReceiverStatus
 from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
 from kingbus.sql.administration import Administrator, Note, SourceChange
-from kingbus.state.accounts import ANY_HOST, account_key, key_of
-from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
+from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.relay_state import RelayState
 
-_OPERATIONS: Final[Mapping[UserAction, str]] = {
+_SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserAction, str]] = {
     "create": "CREATE USER",
     "password": "ALTER USER",
     "drop": "DROP USER",
@@ -69,14 +69,14 @@ _OPERATIONS: Final[Mapping[UserAction, str]] = {
     "revoke": "REVOKE",
 }
 """The name of each user action as it appears in MySQL's error 1396."""
-NOTES_MAX: Final = 64
+SQL_NOTES_MAX: Final = 64
 """The most notes that a statement returns. This is the default of max_error_count before MySQL
 8.0.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _LeadersReceiver:
+class _LeaderReceiverStatus:
     status: str
     error: str
     address: str
@@ -120,7 +120,7 @@ class SqlAdministration:
         self._runner = runner
         self._hashing = trio.Lock()
 
-    async def _forward(self, method: str, path: str, body: object) -> Any:
+    async def _forward_to_leader(self, method: str, path: str, body: object) -> Any:
         return await self._operations().forward(method, path, self._named(body))
 
     def _named(self, body: object) -> object:
@@ -142,7 +142,7 @@ class SqlAdministration:
             status = await self._operations().sources.receiver(self._channel, wait=False)
         except KingbusError:
             return self._receiver()
-        return _LeadersReceiver(
+        return _LeaderReceiverStatus(
             status=status["status"],
             error=status["error"],
             address=status["current_addr"] or "",
@@ -150,7 +150,7 @@ class SqlAdministration:
         )
 
     @property
-    def _is_started(self) -> bool:
+    def _is_replication_started(self) -> bool:
         config = self._state().source_config
         return config is not None and config.started
 
@@ -158,52 +158,60 @@ class SqlAdministration:
         """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
-            named = NamedServers(channel=self._channel, add=self._address_in(body))
-            async with approving(self._operations().forward, named, is_admin=is_admin):
-                await self._ask_leader(("PUT", CHANGE_SOURCE, body), conflict=receiver_is_running())
+            named = ApprovalChange(channel=self._channel, add=self._source_address_in_change(body))
+            async with update_approvals_around(
+                self._operations().forward, named, is_admin=is_admin
+            ):
+                await self._ask_leader(
+                    ("PUT", CHANGE_SOURCE_PATH, body), conflict=receiver_running_error()
+                )
         except MySQLError:
             raise
         except KingbusError as error:
             raise internal_error(error.explain()) from error
 
-    def _address_in(self, change: Mapping[str, Any]) -> list[str]:
+    def _source_address_in_change(self, change: Mapping[str, Any]) -> list[str]:
         """Return the address that a change names, or an empty list if the change gives no host."""
         # Ignore an invalid change here, because the leader will refuse it with an explanation.
         with suppress(KingbusError):
             if change["host"]:
                 request = validated(ChangeSource, change)
-                return changed_source(self._state().source_config, request).addresses[:1]
+                return apply_change_source_sql(self._state().source_config, request).addresses[:1]
         return []
 
     async def start_receiver(self) -> bool:
         """Execute START REPLICA, and return whether the receiver was stopped before."""
         config = self._state().source_config
         if config is None or not config.addresses:
-            raise not_a_replica()
+            raise no_source_configured_error()
         was_started = config.started
         # Send the request even if the receiver is started, because in the state `error` it triggers
         # a retry.
-        await self._ask_leader(("PUT", START_SOURCE, {}))
+        await self._ask_leader(("PUT", START_SOURCE_PATH, {}))
         return not was_started
 
     async def stop_receiver(self) -> bool:
         """Execute STOP REPLICA, and return whether the receiver was started before."""
-        was_started = self._is_started
-        await self._ask_leader(("PUT", STOP_SOURCE, None))
+        was_started = self._is_replication_started
+        await self._ask_leader(("PUT", STOP_SOURCE_PATH, None))
         return was_started
 
     async def forget_source(self) -> None:
         """Execute RESET REPLICA ALL."""
-        await self._ask_leader(("PUT", FORGET_SOURCE, None), conflict=replication_is_running())
+        await self._ask_leader(
+            ("PUT", FORGET_SOURCE_PATH, None), conflict=replication_running_error()
+        )
 
     async def note_filtered(self, server_uuid: str, user: str) -> None:
         """Record that a replica receives only some tables, so that it is never promoted to
         source.
         """
-        if filtered_as(self._state().choice, server_uuid):
+        if get_table_filter_user(self._state().choice, server_uuid):
             return
         try:
-            await self._forward("PUT", NOTE_FILTERED, {"server_uuid": server_uuid, "user": user})
+            await self._forward_to_leader(
+                "PUT", FILTERED_REPLICA_PATH, {"server_uuid": server_uuid, "user": user}
+            )
         except KingbusError as error:
             raise internal_error(
                 f"cannot record that this replica reads only some tables: {error.explain()}"
@@ -213,7 +221,7 @@ class SqlAdministration:
         self, request: tuple[str, str, object], *, conflict: MySQLError | None = None
     ) -> None:
         try:
-            await self._forward(*request)
+            await self._forward_to_leader(*request)
         except KingbusError as error:
             if conflict is not None and status_of(error) == 409:
                 raise conflict from error
@@ -251,52 +259,58 @@ class SqlAdministration:
         # Do without the list of affected replicas if the request fails, because a leader of an
         # earlier version does not have this operation.
         with suppress(KingbusError):
-            lost = await self._forward("GET", PURGE, body)
+            lost = await self._forward_to_leader("GET", PURGE_PATH, body)
         try:
-            await self._forward("POST", PURGE, body)
+            await self._forward_to_leader("POST", PURGE_PATH, body)
         except KingbusError as error:
             raise (
                 unknown_log_file() if status_of(error) == 404 else internal_error(str(error))
             ) from error
         return [
             (1105, f"replica {each['host']} {each['uuid']} needs purged files and is cut off")
-            for each in lost[:NOTES_MAX]
+            for each in lost[:SQL_NOTES_MAX]
         ]
 
     # --- users ----------------------------------------------------------------------------------
 
     def users(self) -> Sequence[ServerUser]:
         """List the users that may log in at this node."""
-        return users_at(self._cluster_users(), self._own_users(), self._state().channel)
+        return list_users_for_listener(
+            self._cluster_users(), self._own_users(), self._state().channel
+        )
 
     async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
         if order.action in {"drop", "password"} and (own := self._own(order)):
             if order.action == "drop":
-                await self._change_listener_users(order, partial(without_users, names=own))
+                await self._change_listener_users(order, partial(remove_listener_users, names=own))
             else:
-                those = await self._body(replace(order, users=_users_with_keys(order, own)))
+                those = await self._build_change_users_body(
+                    replace(order, users=_users_with_keys(order, own))
+                )
                 request = ChangeUsers.model_validate(those)
-                await self._change_listener_users(order, partial(with_passwords, order=request))
+                await self._change_listener_users(
+                    order, partial(set_listener_passwords, order=request)
+                )
             # Also apply the statement to a cluster-wide user of the same name, which may have been
             # created before the listener's own user.
             others = {
                 key
-                for key in _keys(order)
+                for key in _account_keys_in_statement(order)
                 if key not in own - self._cluster_user_keys(order.within)
             }
             order = replace(order, users=_users_with_keys(order, others))
             if not order.users:
                 return []
-        body = await self._body(order)
+        body = await self._build_change_users_body(order)
         try:
             left_out: Sequence[str] = await send_user_change(self._operations().forward, body)
         except KingbusError as error:
-            raise _user_error(order, error) from error
+            raise _to_mysql_user_error(order, error) from error
         self._users_applied()
         return left_out
 
-    async def _body(self, order: UserStatement) -> dict[str, Any]:
+    async def _build_change_users_body(self, order: UserStatement) -> dict[str, Any]:
         """Convert a user statement to the body of `schema.ChangeUsers`, replacing passwords with
         verifiers.
         """
@@ -305,7 +319,11 @@ class SqlAdministration:
             "users": [
                 {
                     **_named(user),
-                    **(await self._verifiers(user) if _sets_password(order, user) else {}),
+                    **(
+                        await self._compute_password_verifiers(user)
+                        if _sets_password(order, user)
+                        else {}
+                    ),
                 }
                 for user in order.users
             ],
@@ -327,7 +345,7 @@ class SqlAdministration:
         users = self._cluster_users()
         return {key for key, user in users.items() if within in {0, user.channel}}
 
-    def _servers(self) -> dict[int, ServerConfig]:
+    def _current_listener_configs(self) -> dict[int, ServerConfig]:
         """Return the channel's listener configurations, without those of removed members."""
         members = {each.id for each in self._operations().members.cluster()}
         servers = self._state().servers.items()
@@ -342,11 +360,11 @@ class SqlAdministration:
         """
         if order.within not in {0, self._state().channel}:
             return set()
-        keys = _keys(order)
-        own = listener_user_names(self._servers()) & keys
+        keys = _account_keys_in_statement(order)
+        own = listener_user_names(self._current_listener_configs()) & keys
         if own and not (order.lenient or keys <= own | self._cluster_user_keys(order.within)):
             accounts = ",".join(map(str, order.users))
-            raise user_operation_failed(_OPERATIONS[order.action], accounts)
+            raise user_operation_failed(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
         return own
 
     async def _change_listener_users(
@@ -355,24 +373,24 @@ class SqlAdministration:
         change: Callable[[Mapping[int, ServerConfig]], list[ServerConfig]],
     ) -> None:
         try:
-            for config in change(self._servers()):
+            for config in change(self._current_listener_configs()):
                 await self._operations().servers.store(config)
         except KingbusError as error:
-            raise _user_error(order, error) from error
+            raise _to_mysql_user_error(order, error) from error
         self._users_applied()
 
-    async def _verifiers(self, user: AccountPassword) -> dict[str, str]:
+    async def _compute_password_verifiers(self, user: AccountPassword) -> dict[str, str]:
         assert user.user is not None
-        stored = self._stored(user)
+        stored = self._stored_account_copies(user)
         native = user.native
         if native is None:
-            native = is_native(stored[0] if stored else None)
+            native = allows_native_password(stored[0] if stored else None)
         try:
             # Hash one password at a time. Each takes 50 ms of a core, in the threads that dumps
             # also read with, and anybody may change their own password on many connections at once.
             async with self._hashing:
                 made = (
-                    await self._user_having_password(stored, user, native=native)
+                    await self._find_user_with_password(stored, user, native=native)
                     if user.retain
                     else None
                 )
@@ -381,19 +399,21 @@ class SqlAdministration:
                         _user_with_password, user.user, user.password or "", native
                     )
         except VerifierError as error:
-            raise unfit_password() from error
-        return verifiers_of(made)
+            raise password_policy_error() from error
+        return encode_password_verifiers(made)
 
-    def _stored(self, user: AccountPassword) -> list[User]:
+    def _stored_account_copies(self, user: AccountPassword) -> list[User]:
         """Return all stored copies of the account. Several listeners may each own a different
         copy.
         """
         key = account_key(user.user or "", user.host)
-        own = (each for server in self._servers().values() for each in server.users)
+        own = (
+            each for server in self._current_listener_configs().values() for each in server.users
+        )
         found = (self._cluster_users().get(key), *own)
-        return [each for each in found if each is not None and key_of(each) == key]
+        return [each for each in found if each is not None and get_user_account_key(each) == key]
 
-    async def _user_having_password(
+    async def _find_user_with_password(
         self, stored: Iterable[User], user: AccountPassword, *, native: bool
     ) -> User | None:
         """Return the stored user that already has this password, or None.
@@ -409,7 +429,7 @@ class SqlAdministration:
         return None
 
 
-def _keys(order: UserStatement) -> set[str]:
+def _account_keys_in_statement(order: UserStatement) -> set[str]:
     return {account_key(user.user or "", user.host) for user in order.users}
 
 
@@ -435,7 +455,7 @@ def _user_with_password(name: str, password: str, native: bool) -> User:
     return new_user(name, password, (), native=native)
 
 
-def _user_error(order: UserStatement, error: KingbusError) -> MySQLError:
+def _to_mysql_user_error(order: UserStatement, error: KingbusError) -> MySQLError:
     accounts = ",".join(map(str, order.users))
     match status_of(error), order.action:
         case 404, "grant":
@@ -443,6 +463,6 @@ def _user_error(order: UserStatement, error: KingbusError) -> MySQLError:
         case 404, "revoke":
             return no_such_grant(order.users[0].user or "", order.users[0].host)
         case (404, _) | (409, "create"):
-            return user_operation_failed(_OPERATIONS[order.action], accounts)
+            return user_operation_failed(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
         case _:
             return internal_error(error.explain())

@@ -7,16 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Final
 
-from kingbus.admin.status.open_members import connection_to, is_hidden
+from kingbus.admin.status.open_members import is_remote_loopback_url, make_unverified_connection
 from kingbus.api_types import ClusterMemberData
-from kingbus.health.report import AdminPort
+from kingbus.health.report import AdminPortProbeResult
 from kingbus.inputs.addresses import Url
 
 SECONDS_MAX: Final = 1.0
-ANSWER_BYTES_MAX: Final = 4096
+HEALTH_REPLY_BYTES_MAX: Final = 4096
 
 
-def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPort]:
+def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPortProbeResult]:
     """Return the state of each down member's admin port, by name. This blocks, and sends no
     credentials.
     """
@@ -24,28 +24,30 @@ def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminP
     if not lost:
         return {}
     with ThreadPoolExecutor(len(lost)) as threads:
-        return dict(zip((each["name"] for each in lost), threads.map(_ask, lost), strict=True))
+        return dict(
+            zip((each["name"] for each in lost), threads.map(_probe_admin_port, lost), strict=True)
+        )
 
 
-def _ask(member: ClusterMemberData) -> AdminPort:
+def _probe_admin_port(member: ClusterMemberData) -> AdminPortProbeResult:
     try:
         url = Url.parse(member["adminURLs"][0], secure=True)
-        if is_hidden(url, member["peerURLs"][0]):
+        if is_remote_loopback_url(url, member["peerURLs"][0]):
             return "unknown"
-        with closing(connection_to(url, SECONDS_MAX)) as connection:
+        with closing(make_unverified_connection(url, SECONDS_MAX)) as connection:
             try:
                 connection.connect()
             except ConnectionRefusedError:
                 return "closed"
-            return _answer(connection)
+            return _classify_health_reply(connection)
     except (OSError, ValueError, IndexError):
         return "unknown"
 
 
-def _answer(connection: http.client.HTTPConnection) -> AdminPort:
+def _classify_health_reply(connection: http.client.HTTPConnection) -> AdminPortProbeResult:
     try:
         connection.request("GET", "/health")
-        leader = json.loads(connection.getresponse().read(ANSWER_BYTES_MAX))["data"]["leader"]
+        leader = json.loads(connection.getresponse().read(HEALTH_REPLY_BYTES_MAX))["data"]["leader"]
     except TimeoutError:
         return "hangs"
     except (http.client.HTTPException, LookupError, TypeError):

@@ -20,9 +20,9 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "backlog"
-CALL_SECONDS_MAX: Final = 1.0
-READ_SECONDS_MAX: Final = 2.0
+BACKLOG_RPC_METHOD: Final = "backlog"
+BACKLOG_RPC_SECONDS_MAX: Final = 1.0
+BACKLOG_READ_SECONDS_MAX: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,13 +36,13 @@ class Backlog:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Lookup:
+class _BacklogRequest:
     indexes: Sequence[int]
     found: dict[int, Backlog] | None = None
     done: trio.Event = field(default_factory=trio.Event)
 
 
-class Backlogs:
+class BacklogMeter:
     """Looks up members' backlogs in the log. `channels` returns the channels that this node serves.
 
     A read from a stalled disk cannot be cancelled, so the task `run` does the reading, and callers
@@ -59,7 +59,7 @@ class Backlogs:
         self._node = node
         self._transport = transport
         self._channels = channels
-        self._ask, self._asked = trio.open_memory_channel[_Lookup](0)
+        self._ask, self._asked = trio.open_memory_channel[_BacklogRequest](0)
 
     async def run(self) -> None:
         """Serve backlog lookups one at a time, until cancelled."""
@@ -76,7 +76,11 @@ class Backlogs:
             body = TypeAdapter(list[int]).dump_json(list(indexes))
             with contextlib.suppress(KingbusError, ValidationError):
                 reply = await self._transport.call(
-                    status.leader_id, CALL_METHOD, body, timeout=CALL_SECONDS_MAX, repeatable=True
+                    status.leader_id,
+                    BACKLOG_RPC_METHOD,
+                    body,
+                    timeout=BACKLOG_RPC_SECONDS_MAX,
+                    repeatable=True,
                 )
                 if reply.status == 200:
                     return TypeAdapter(dict[int, Backlog]).validate_json(reply.body)
@@ -88,8 +92,8 @@ class Backlogs:
         return TypeAdapter(dict[int, Backlog]).dump_json(found or {})
 
     async def _look_up_locally(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
-        lookup = _Lookup(indexes=indexes)
-        with trio.move_on_after(READ_SECONDS_MAX):
+        lookup = _BacklogRequest(indexes=indexes)
+        with trio.move_on_after(BACKLOG_READ_SECONDS_MAX):
             await self._ask.send(lookup)
             await lookup.done.wait()
         return lookup.found
@@ -103,7 +107,7 @@ class Backlogs:
                 # Skip an index whose Raft log entry has been purged or replaced meanwhile.
                 with contextlib.suppress(KingbusError):
                     logs = [each.relay for each in self._channels().values()]
-                    parts = [await backlog_of(each, index) for each in logs]
+                    parts = [await measure_channel_backlog(each, index) for each in logs]
                     found[index] = Backlog(
                         size=sum(each.size for each in parts),
                         seconds=max(each.seconds for each in parts),
@@ -111,7 +115,7 @@ class Backlogs:
         return found
 
 
-async def backlog_of(log: ChannelLog, index: int) -> Backlog:
+async def measure_channel_backlog(log: ChannelLog, index: int) -> Backlog:
     """Measure the size and age of one channel's complete transactions that follow this Raft log
     index. Raises the errors of reading the log.
     """

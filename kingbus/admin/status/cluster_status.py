@@ -19,46 +19,46 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     Route,
 )
-from kingbus.admin.status.backlogs import Backlogs
+from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.node_health import NodeHealth
-from kingbus.admin.status.refused_replicas import refusal_problems
+from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.errors import KingbusError
-from kingbus.health.source_effects import LONG_WAIT_SECONDS
+from kingbus.health.source_effects import OUTAGE_TIMEOUT_THRESHOLD_SECONDS
 from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempt, latest
-from kingbus.servers.semi_sync import waits_longer
-from kingbus.state.filtered_replicas import filtered_as
-from kingbus.state.identity import identity_of
+from kingbus.servers.semi_sync import blocks_commits_at_least
+from kingbus.state.filtered_replicas import get_table_filter_user
+from kingbus.state.identity import derive_server_identity
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
     from kingbus.replicas.connections import ReplicaStatus
     from kingbus.retention.purger import SeenReplica
 
-_NO_BACKLOG: Final = Problem(
+_BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
     code="request-failed",
     text="its log was not read in time, so it is unknown how far members are behind",
     action="check the disk of this member",
 )
-CALL_METHOD: Final = "status"
-END_METHOD: Final = "ended"
-END_SECONDS_MAX: Final = 2.0
+STATUS_RPC_METHOD: Final = "status"
+EXIT_REPORT_RPC_METHOD: Final = "ended"
+EXIT_REPORT_SECONDS_MAX: Final = 2.0
 """How long a member that exits with an error tries to report it to the others."""
-END_CHARACTERS_MAX: Final = 500
-BACK_SECONDS: Final = 5.0
+EXIT_REASON_CHARACTERS_MAX: Final = 500
+RESTARTED_AFTER_SECONDS: Final = 5.0
 """A node that reported its exit counts as restarted if a message from it arrives at least this long
 after that report.
 """
-CALL_SECONDS_MAX: Final = 2.0
-CLOCK_SECONDS_MAX: Final = 5.0
+STATUS_RPC_SECONDS_MAX: Final = 2.0
+CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """The largest difference between two nodes' clocks that causes no warning. The validity of
 certificates and the ages of files depend on the clocks.
 """
-ANSWER_BYTES_MAX: Final = 1_000_000
+STATUS_REPORT_BYTES_MAX: Final = 1_000_000
 """The size limit for a member's report. A call carries at most 1 MiB, which is enough for about
 2000 replicas.
 """
@@ -104,7 +104,7 @@ class ClusterStatus:
         transport: Transport,
         channels: Callable[[], Mapping[str, Channel]],
         health: NodeHealth,
-        backlogs: Backlogs,
+        backlogs: BacklogMeter,
         seen: Callable[[], Sequence["SeenReplica"]],
     ) -> None:
         self._version = version
@@ -122,9 +122,9 @@ class ClusterStatus:
         """Answer another member's request for this member's status report."""
         return await trio.to_thread.run_sync(_encode_report, await self._own())
 
-    async def handle_end(self, caller: int, body: bytes) -> bytes:
+    async def handle_exit_report(self, caller: int, body: bytes) -> bytes:
         """Remember why a member exits, because it cannot be asked afterwards."""
-        reason = plain(body.decode(errors="replace"), END_CHARACTERS_MAX)
+        reason = escape_and_truncate(body.decode(errors="replace"), EXIT_REASON_CHARACTERS_MAX)
         self._ends[caller] = trio.current_time(), reason
         return b""
 
@@ -133,7 +133,7 @@ class ClusterStatus:
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
         peer = self._node.status().peers.get(member_id)
         heard_at = peer.facts.last_contact if peer is not None and peer.facts is not None else None
-        was_back = heard_at is not None and heard_at > ended_at + BACK_SECONDS
+        was_back = heard_at is not None and heard_at > ended_at + RESTARTED_AFTER_SECONDS
         return f"it has ended: {reason}" if reason and not was_back else ""
 
     async def _own(self) -> MemberAnswer:
@@ -156,7 +156,7 @@ class ClusterStatus:
             copying=self._health.copying(),
             attempts=latest(self._health.attempts()),
         )
-        replicas = await trio.to_thread.run_sync(_attached, attached)
+        replicas = await trio.to_thread.run_sync(_describe_attached_replicas, attached)
         return report.model_copy(update={"replicas": replicas})
 
     @Route(
@@ -173,7 +173,7 @@ class ClusterStatus:
         answers: dict[int, MemberAnswer | str] = {own: await self._own()}
 
         async def ask(member_id: int) -> None:
-            answers[member_id] = await self._answer_of(member_id)
+            answers[member_id] = await self._fetch_member_report(member_id)
 
         async with trio.open_nursery() as nursery:
             for member in self._node.cluster:
@@ -196,7 +196,7 @@ class ClusterStatus:
         status.awaited_by = {
             name: address
             for name, channel in self._channels().items()
-            if (address := _waiting_source(channel.relay.state))
+            if (address := _source_waiting_for_acks(channel.relay.state))
         }
         return status
 
@@ -219,8 +219,8 @@ class ClusterStatus:
             own = schema.member_id_text(self._node.status().member_id)
             for member in members:
                 if member.id == own:
-                    member.warnings.append(_NO_BACKLOG.text)
-                    member.problems.extend(views.problems([_NO_BACKLOG]))
+                    member.warnings.append(_BACKLOG_UNKNOWN_PROBLEM.text)
+                    member.problems.extend(views.problems([_BACKLOG_UNKNOWN_PROBLEM]))
         since = found[indexes[-1]].size if indexes[-1] in found else 0
         passed = trio.current_time() - asked_at
         for member in members:
@@ -243,7 +243,9 @@ class ClusterStatus:
         choice = served.relay.state.choice if served is not None else None
         found = set()
         for each in (await self.ask()).replicas:
-            is_filtered = filtered_as(choice, identity_of(each.uuid, each.server_id))
+            is_filtered = get_table_filter_user(
+                choice, derive_server_identity(each.uuid, each.server_id)
+            )
             if each.channel == channel and each.port and not is_filtered:
                 address = str(Address(host=each.host, port=each.port))
                 # Skip an address that cannot be parsed, because a replica may report any text as
@@ -252,11 +254,11 @@ class ClusterStatus:
                     found.add(str(Address.parse(address)))
         return sorted(found)[: schema.REPLICAS_MAX]
 
-    async def _answer_of(self, member_id: int) -> "MemberAnswer | str":
+    async def _fetch_member_report(self, member_id: int) -> "MemberAnswer | str":
         """Fetch a member's status report, or return the reason why there is none."""
         try:
             reply = await self._transport.call(
-                member_id, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True
+                member_id, STATUS_RPC_METHOD, timeout=STATUS_RPC_SECONDS_MAX, repeatable=True
             )
         except KingbusError as error:
             return self._exit_reason(member_id) or str(error)
@@ -320,21 +322,25 @@ class ClusterStatus:
         return found
 
 
-def _waiting_source(state: RelayState) -> str:
+def _source_waiting_for_acks(state: RelayState) -> str:
     """Return the source's address if its semi-sync commits wait a long time for the relay's
     acknowledgement, or else an empty string. This works without a leader.
     """
     config, choice = state.source_config, state.choice
     if config is None or choice is None or not config.semi_sync:
         return ""
-    return choice.address if waits_longer(choice.semi_sync, LONG_WAIT_SECONDS) else ""
+    return (
+        choice.address
+        if blocks_commits_at_least(choice.semi_sync, OUTAGE_TIMEOUT_THRESHOLD_SECONDS)
+        else ""
+    )
 
 
 def _clock_problems(difference: float | None) -> Iterator[Problem]:
     """Yield a problem if a peer's clock differs too much from this node's. `difference` is in
     seconds.
     """
-    if difference is not None and abs(difference) >= CLOCK_SECONDS_MAX:
+    if difference is not None and abs(difference) >= CLOCK_SKEW_SECONDS_MAX:
         way = "ahead of" if difference > 0 else "behind"
         text = f"its clock is {abs(difference):.0f} s {way} that of the node asked"
         yield Problem(code="clock-differs", text=text)
@@ -351,13 +357,13 @@ def _archive_problems(channel: Channel) -> Iterator[Problem]:
         yield Problem(code="archive-behind", text=text)
 
 
-def _attached(
+def _describe_attached_replicas(
     replicas: "Sequence[tuple[str, ReplicaStatus]]",
 ) -> list[replies.AttachedReplicaData]:
     """Convert pairs of channel name and replica status to reply models."""
     return [
         replies.AttachedReplicaData(
-            **dict(views.replica_data(each)), channel=channel, seen_as=each.seen_as
+            **dict(views.describe_replica(each)), channel=channel, seen_as=each.seen_as
         )
         for channel, each in replicas
     ]
@@ -368,8 +374,8 @@ def _encode_report(answer: MemberAnswer) -> bytes:
     fits.
     """
     data = answer.model_dump_json().encode()
-    while len(data) > ANSWER_BYTES_MAX and answer.replicas:
-        kept = len(answer.replicas) * ANSWER_BYTES_MAX // len(data) * 9 // 10
+    while len(data) > STATUS_REPORT_BYTES_MAX and answer.replicas:
+        kept = len(answer.replicas) * STATUS_REPORT_BYTES_MAX // len(data) * 9 // 10
         left_out = answer.left_out + len(answer.replicas) - kept
         answer = answer.model_copy(
             update={"replicas": answer.replicas[:kept], "left_out": left_out}
@@ -389,7 +395,7 @@ def _combine_reports(
 
     `known` lists all replicas that the cluster remembers, with the names of their channels.
     """
-    seen = [views.seen_replica(each, channel, now) for each, channel in known]
+    seen = [views.describe_known_replica(each, channel, now) for each, channel in known]
     left = {(each.channel, each.uuid): each.seconds_until_cut_off for each in seen}
     replicas = [
         replies.ClusterReplicaData(
@@ -403,7 +409,7 @@ def _combine_reports(
     attached = {
         (each.channel, each.seen_as) for answer in answers.values() for each in answer.replicas
     }
-    refusals = refusal_problems(
+    refusals = refused_login_problems(
         {name: answer.attempts for name, answer in answers.items()},
         [each.need for each, channel in known if (channel, each.need.replica) not in attached],
         has_replicas=bool(replicas),

@@ -25,23 +25,23 @@ from kingbus.errors import KingbusError
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.failed_requests import failed_requests
 from kingbus.health.checks.finding import Finding
-from kingbus.health.report import AdminPort, Report, SourceStatus, updated_members
-from kingbus.health.verdict import Verdict, verdict_of
+from kingbus.health.report import AdminPortProbeResult, Report, SourceStatus, refresh_member_states
+from kingbus.health.verdict import Verdict, derive_cluster_verdict
 from kingbus.texts import unreadable
 
-STATUS: Final = "/cluster/status"
-FRESH_SECONDS: Final = 0.5
-LEADER_SECONDS_MAX: Final = 2.0
-ARCHIVE_SECONDS: Final = 15.0
+CLUSTER_STATUS_PATH: Final = "/cluster/status"
+HEALTH_CACHE_SECONDS: Final = 0.5
+LEADER_QUERY_SECONDS_MAX: Final = 2.0
+ARCHIVE_STATUS_CACHE_SECONDS: Final = 15.0
 """How long the archive's status is cached. That is harmless, because the archive counts as late
 only after ten minutes.
 """
 
-AskPorts = Callable[[Sequence[ClusterMemberData]], dict[str, AdminPort]]
+AdminPortProber = Callable[[Sequence[ClusterMemberData]], dict[str, AdminPortProbeResult]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Examination:
+class HealthCheckResult:
     """The result of one health check of the cluster.
 
     In `report`, `node` has only the name, and `server` and `channels` are empty.
@@ -52,7 +52,7 @@ class Examination:
     verdict: Verdict
 
 
-class Examiner:
+class ClusterHealthChecker:
     """Runs the health checks on the whole cluster, and caches the result briefly.
 
     `channels` returns the names of all channels. `ask_ports` blocks; see `admin_ports`.
@@ -67,7 +67,7 @@ class Examiner:
         status: ClusterStatus,
         sources: Sources,
         archive: ArchiveOperations,
-        ask_ports: AskPorts,
+        ask_ports: AdminPortProber,
     ) -> None:
         self._name = name
         self._members = members
@@ -77,34 +77,34 @@ class Examiner:
         self._archives = archive
         self._ask_ports = ask_ports
         self._asking = trio.Lock()
-        self._last: Examination | None = None
+        self._last: HealthCheckResult | None = None
         self._last_at = float("-inf")
         self._archive: ArchiveData | None = None
         self._archive_at = float("-inf")
 
-    async def examine(self) -> Examination:
+    async def examine(self) -> HealthCheckResult:
         """Check the cluster's health. Callers that arrive at about the same time share one
         result.
         """
         async with self._asking:
-            if self._last is None or trio.current_time() - self._last_at >= FRESH_SECONDS:
+            if self._last is None or trio.current_time() - self._last_at >= HEALTH_CACHE_SECONDS:
                 self._last = await self._ask()
                 self._last_at = trio.current_time()
             return self._last
 
     async def archive(self) -> ArchiveData | None:
         """Return the archive's status from the cache that the health checks use."""
-        await self._ask_archive()
+        await self._refresh_archive_status()
         return self._archive
 
-    async def _ask(self) -> Examination:
+    async def _ask(self) -> HealthCheckResult:
         sources: dict[str, SourceStatus] = {
             name: {"status": None, "error": "no leader answers"} for name in self._channels()
         }
-        ports: dict[str, AdminPort] = {}
+        ports: dict[str, AdminPortProbeResult] = {}
 
         async def ask_leader(channel: str) -> None:
-            with trio.move_on_after(LEADER_SECONDS_MAX):
+            with trio.move_on_after(LEADER_QUERY_SECONDS_MAX):
                 try:
                     found = await self._sources.receiver(channel, wait=False)
                 except KingbusError as error:
@@ -113,9 +113,9 @@ class Examiner:
                     sources[channel] = cast("SourceStatus", found)
 
         async def ask_ports() -> None:
-            if not all(each["isUp"] for each in self._cluster()):
-                with trio.move_on_after(LEADER_SECONDS_MAX):
-                    ask, members = self._ask_ports, self._cluster()
+            if not all(each["isUp"] for each in self._member_list_as_json()):
+                with trio.move_on_after(LEADER_QUERY_SECONDS_MAX):
+                    ask, members = self._ask_ports, self._member_list_as_json()
                     ports.update(
                         await trio.to_thread.run_sync(ask, members, abandon_on_cancel=True)
                     )
@@ -123,12 +123,12 @@ class Examiner:
         async with trio.open_nursery() as nursery:
             for name in sources:
                 nursery.start_soon(ask_leader, name)
-            nursery.start_soon(self._ask_archive)
+            nursery.start_soon(self._refresh_archive_status)
             nursery.start_soon(ask_ports)
             answers = await self._status.ask()
-        members = self._cluster()
+        members = self._member_list_as_json()
 
-        def judge() -> Examination:
+        def judge() -> HealthCheckResult:
             status = cast("ClusterStatusData", answers.model_dump(by_alias=True))
             report: Report = {
                 # Leave `node`, `server` and `channels` almost empty, because the health checks read
@@ -136,7 +136,7 @@ class Examiner:
                 "node": cast("NodeStatusData", {"name": self._name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],
-                "cluster": updated_members(status, members),
+                "cluster": refresh_member_states(status, members),
                 "cluster_status": status,
                 "archive": self._archive,
                 "source": sources[""],
@@ -149,18 +149,20 @@ class Examiner:
             except (LookupError, TypeError, ValueError) as error:
                 # Report a malformed answer from another node as a failed request, so that it cannot
                 # crash this node.
-                findings = list(failed_requests({**report, "failed": {STATUS: unreadable(error)}}))
-            verdict = verdict_of(report["cluster"], findings)
-            return Examination(report=report, findings=findings, verdict=verdict)
+                findings = list(
+                    failed_requests({**report, "failed": {CLUSTER_STATUS_PATH: unreadable(error)}})
+                )
+            verdict = derive_cluster_verdict(report["cluster"], findings)
+            return HealthCheckResult(report=report, findings=findings, verdict=verdict)
 
         return await trio.to_thread.run_sync(judge)
 
-    def _cluster(self) -> list[ClusterMemberData]:
+    def _member_list_as_json(self) -> list[ClusterMemberData]:
         members = self._members()
         return [cast("ClusterMemberData", each.model_dump(by_alias=True)) for each in members]
 
-    async def _ask_archive(self) -> None:
-        if trio.current_time() - self._archive_at >= ARCHIVE_SECONDS:
+    async def _refresh_archive_status(self) -> None:
+        if trio.current_time() - self._archive_at >= ARCHIVE_STATUS_CACHE_SECONDS:
             status = await self._archives.status()
             self._archive = None if status is None else cast("ArchiveData", status.model_dump())
             self._archive_at = trio.current_time()

@@ -19,10 +19,10 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.transport.transport import Transport
 
-CALL_METHOD: Final = "history"
-CALL_SECONDS_MAX: Final = 1.0
-STEP_SECONDS: Final = 5
-STEPS: Final = 120
+HISTORY_RPC_METHOD: Final = "history"
+HISTORY_RPC_SECONDS_MAX: Final = 1.0
+SAMPLE_INTERVAL_SECONDS: Final = 5
+KEPT_SAMPLE_COUNT: Final = 120
 
 
 class Sample(NamedTuple):
@@ -37,7 +37,7 @@ class Sample(NamedTuple):
 
 class Samples(replies.Data):
     """The throughput and lag samples of the last minutes, keyed by the number of the sampling
-    interval, which is its Unix time divided by `STEP_SECONDS`.
+    interval, which is its Unix time divided by `SAMPLE_INTERVAL_SECONDS`.
     """
 
     steps: dict[int, Sample] = Field(default_factory=dict)
@@ -52,27 +52,32 @@ class Samples(replies.Data):
                 # Keep the first known throughput, because every node stores the same bytes and so
                 # measures the same rate.
                 new.bytes_a_second if old.bytes_a_second is None else old.bytes_a_second,
-                _largest((old.relay_lag, new.relay_lag)),
-                _largest((old.replica_lag, new.replica_lag)),
+                _max_ignoring_none((old.relay_lag, new.relay_lag)),
+                _max_ignoring_none((old.replica_lag, new.replica_lag)),
             )
-        kept = range(step_at(now) - STEPS, step_at(now) + 1)
+        kept = range(
+            sample_interval_number(now) - KEPT_SAMPLE_COUNT, sample_interval_number(now) + 1
+        )
         self.steps = {step: each for step, each in self.steps.items() if step in kept}
 
     def before(self, now: float) -> list[Sample]:
         """Return one sample for each completed interval, oldest first."""
-        return [self.steps.get(step_at(now) - back, Sample()) for back in range(STEPS, 0, -1)]
+        return [
+            self.steps.get(sample_interval_number(now) - back, Sample())
+            for back in range(KEPT_SAMPLE_COUNT, 0, -1)
+        ]
 
 
-def step_at(now: float) -> int:
+def sample_interval_number(now: float) -> int:
     """Return the number of the sampling interval that contains this Unix time."""
-    return int(now // STEP_SECONDS)
+    return int(now // SAMPLE_INTERVAL_SECONDS)
 
 
-def _largest(values: Iterable[float | None]) -> float | None:
+def _max_ignoring_none(values: Iterable[float | None]) -> float | None:
     return max((each for each in values if each is not None), default=None)
 
 
-def bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
+def count_binlog_bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
     """Count the bytes that follow `position` in the file `ordinal`, including all later files."""
     total = 0
     for file in reversed(files):
@@ -83,7 +88,7 @@ def bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
     return total
 
 
-class History:
+class ThroughputHistory:
     """Samples this node's throughput and lag in `run`, and merges the samples of the other
     members.
     """
@@ -112,7 +117,9 @@ class History:
             now = trio.current_time()
             self.sample(None if last is None else now - last)
             last = now
-            with trio.move_on_after(1.5 * STEP_SECONDS - time.time() % STEP_SECONDS):
+            with trio.move_on_after(
+                1.5 * SAMPLE_INTERVAL_SECONDS - time.time() % SAMPLE_INTERVAL_SECONDS
+            ):
                 await stop.wait()
 
     def sample(self, seconds: float | None) -> None:
@@ -123,15 +130,19 @@ class History:
         grown, ends = 0, {}
         for state in (each.relay.state for each in channels if each.relay.state.files):
             ends[state.channel] = state.files[-1].ordinal, state.files[-1].end_position
-            grown += bytes_after(state.files, *self._ends.get(state.channel, (0, 0)))
+            grown += count_binlog_bytes_after(state.files, *self._ends.get(state.channel, (0, 0)))
         self._ends = ends
         sample = Sample(
             round(grown / seconds) if seconds else None,
-            _largest(each.source.receiver_status().seconds_behind_source for each in channels),
-            _largest(one.lag_seconds for each in channels for one in each.listener.replicas()),
+            _max_ignoring_none(
+                each.source.receiver_status().seconds_behind_source for each in channels
+            ),
+            _max_ignoring_none(
+                one.lag_seconds for each in channels for one in each.listener.replicas()
+            ),
         )
         now = time.time()
-        self._samples.add({step_at(now): sample}, now)
+        self._samples.add({sample_interval_number(now): sample}, now)
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's samples."""
@@ -140,8 +151,8 @@ class History:
     async def of_cluster(self) -> list[Sample]:
         """Return the merged samples of all members, oldest first."""
         now = time.time()
-        if step_at(now) != self._fetched_step:
-            self._fetched_step = step_at(now)
+        if sample_interval_number(now) != self._fetched_step:
+            self._fetched_step = sample_interval_number(now)
             async with trio.open_nursery() as nursery:
                 for member in self._node.cluster:
                     if member.id != self._node.status().member_id:
@@ -154,7 +165,7 @@ class History:
         """
         with contextlib.suppress(KingbusError, ValidationError):
             reply = await self._transport.call(
-                member_id, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True
+                member_id, HISTORY_RPC_METHOD, timeout=HISTORY_RPC_SECONDS_MAX, repeatable=True
             )
             if reply.status == 200:
                 self._samples.add(Samples.model_validate_json(reply.body).steps, time.time())

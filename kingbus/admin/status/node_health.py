@@ -7,7 +7,7 @@ from kingbus.admin.api.replies import CopyData, MeasuresData
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempt
 from kingbus.security.reloaded_files import CertificateState
-from kingbus.storage.at_rest import AtRestStatus
+from kingbus.storage.at_rest import LogEncodingStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,5 +30,5 @@ class NodeHealth:
     """Returns why the disk accepts no new data, or an empty string."""
     damage: Callable[[], str] = str
     """Returns a description of any known damage to the log or its index, or an empty string."""
-    at_rest: Callable[[], AtRestStatus | None] = lambda: None
+    at_rest: Callable[[], LogEncodingStatus | None] = lambda: None
     """Returns how the log is compressed and encrypted on disk."""

@@ -17,17 +17,19 @@ from kingbus.admin.common.operation import (
     Query,
     Route,
 )
-from kingbus.admin.recovery.recoveries import Recoveries
-from kingbus.admin.status.backlogs import Backlogs
+from kingbus.admin.recovery.recoveries import RecoveryOperations
+from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.errors import KingbusError
-from kingbus.health.summary import copy_text
+from kingbus.health.summary import describe_copy_progress
 from kingbus.inputs.units import parse_duration
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.relays import Relays
 
 _LAG_CALL_SECONDS_MAX: Final = 2.0
-_Lag = Annotated[str | None, Query(description="503 when further behind the source than this")]
+_LagLimitParameter = Annotated[
+    str | None, Query(description="503 when further behind the source than this")
+]
 
 
 class NodeOperations:
@@ -47,8 +49,8 @@ class NodeOperations:
         channel: Callable[[str], Channel],
         health: NodeHealth,
         sources: SourceStatus,
-        backlogs: Backlogs,
-        recoveries: Recoveries,
+        backlogs: BacklogMeter,
+        recoveries: RecoveryOperations,
         reload: Callable[[], Awaitable[Sequence[str]]] | None,
     ) -> None:
         self._name = name
@@ -69,7 +71,7 @@ class NodeOperations:
         for gtids in (self._relays.state.executed, self._relays.state.purged):
             str(gtids)
             await trio.lowlevel.checkpoint()
-        return views.node_status(
+        return views.describe_node_status(
             self._name,
             self._node.status(),
             self._relays.state,
@@ -104,7 +106,7 @@ class NodeOperations:
         failures=(503,),
         of_no_channel=True,
     )
-    async def health(self, lag_seconds: _Lag = None) -> replies.HealthData:
+    async def health(self, lag_seconds: _LagLimitParameter = None) -> replies.HealthData:
         """Answer `GET /health`, or raise UnavailableError with the reason if this node does not
         work.
 
@@ -112,7 +114,7 @@ class NodeOperations:
         here, because a supervisor that restarts on `/health` must not restart the surviving
         minority.
         """
-        return await self._check_health(_seconds(lag_seconds), needs_leader=False)
+        return await self._check_health(_parse_lag_seconds(lag_seconds), needs_leader=False)
 
     @Route(
         "GET",
@@ -123,14 +125,16 @@ class NodeOperations:
         of_no_channel=True,
     )
     async def ready(
-        self, lag_seconds: _Lag = None, channel: ChannelName = ""
+        self, lag_seconds: _LagLimitParameter = None, channel: ChannelName = ""
     ) -> replies.HealthData:
         """Succeed if this node is ready for the replicas of a channel.
 
         Raises UnavailableError with the reason if replicas should use another node, and
         NotFoundError for an unknown channel.
         """
-        return await self._check_health(_seconds(lag_seconds), needs_leader=True, channel=channel)
+        return await self._check_health(
+            _parse_lag_seconds(lag_seconds), needs_leader=True, channel=channel
+        )
 
     @property
     def is_ready(self) -> bool:
@@ -143,7 +147,7 @@ class NodeOperations:
         status = self._node.status()
         if copying := self._health.copying():
             return UnavailableError(
-                f"this node is {copy_text(**copying.model_dump())}", code=CATCHING_UP
+                f"this node is {describe_copy_progress(**copying.model_dump())}", code=CATCHING_UP
             )
         if not status.leader_id:
             return no_leader()
@@ -183,7 +187,7 @@ class NodeOperations:
             raise reason
         lag = None
         if lag_seconds_max is not None:
-            lag = await self._lag_seconds(channel)
+            lag = await self._measure_lag_seconds(channel)
             if lag is None:
                 raise UnavailableError("the lag behind the source is unknown")
             if lag > lag_seconds_max:
@@ -194,7 +198,7 @@ class NodeOperations:
             role=status.role, leader=schema.member_id_text(status.leader_id), lag_seconds=lag
         )
 
-    async def _lag_seconds(self, channel: str) -> float | None:
+    async def _measure_lag_seconds(self, channel: str) -> float | None:
         """Return the age in seconds of the oldest transaction that this node lacks, or None if
         unknown.
         """
@@ -214,7 +218,7 @@ class NodeOperations:
         return None if backlog is None else float(behind) + round(backlog.seconds, 1)
 
 
-def _seconds(lag: str | None) -> float | None:
+def _parse_lag_seconds(lag: str | None) -> float | None:
     if lag is None:
         return None
     try:

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final, Literal, TypeAlias
 
-from kingbus.health.table import TABLE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.addresses import Url
 
-Openness: TypeAlias = Literal["open", "protected", "hidden"]
+AdminApiAuthState: TypeAlias = Literal["open", "protected", "hidden"]
 """Whether a member's admin API requires credentials. `hidden` means that it listens on the loopback
 interface of another machine, as an API without `auth` does.
 """
@@ -21,15 +21,15 @@ interface of another machine, as an API without `auth` does.
 PROBE_SECONDS_MAX: Final = 2.0
 
 
-def probe(admin_url: str, peer_url: str) -> Openness | None:
+def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState | None:
     """Find out whether a member accepts a request without credentials, or return None. This call
     blocks.
     """
     try:
         url = Url.parse(admin_url, secure=True)
-        if is_hidden(url, peer_url):
+        if is_remote_loopback_url(url, peer_url):
             return "hidden"
-        with closing(connection_to(url, PROBE_SECONDS_MAX)) as connection:
+        with closing(make_unverified_connection(url, PROBE_SECONDS_MAX)) as connection:
             connection.request("GET", "/members")
             status = connection.getresponse().status
     except (OSError, ValueError, http.client.HTTPException):
@@ -37,12 +37,12 @@ def probe(admin_url: str, peer_url: str) -> Openness | None:
     return "open" if status == 200 else "protected" if status == 401 else None
 
 
-def is_hidden(url: Url, peer_url: str) -> bool:
+def is_remote_loopback_url(url: Url, peer_url: str) -> bool:
     """Return whether an admin URL is a loopback address on what may be another machine."""
     return url.address.is_loopback and not Url.parse(peer_url).address.is_loopback
 
 
-def connection_to(url: Url, seconds: float) -> http.client.HTTPConnection:
+def make_unverified_connection(url: Url, seconds: float) -> http.client.HTTPConnection:
     """Create a connection that does not verify the member, only for requests without
     credentials.
     """
@@ -57,7 +57,7 @@ def connection_to(url: Url, seconds: float) -> http.client.HTTPConnection:
     return http.client.HTTPSConnection(host, port, timeout=seconds, context=context)
 
 
-def mixed_warning(members: Mapping[str, Openness | None]) -> str:
+def mixed_auth_warning(members: Mapping[str, AdminApiAuthState | None]) -> str:
     """Return a warning if only some of these members require credentials, or else an empty
     string.
     """
@@ -70,5 +70,6 @@ def mixed_warning(members: Mapping[str, Openness | None]) -> str:
         return ""
     return (
         "only some members require credentials: requests need no token or account at "
-        f"{', '.join(named)}, but will once all members are upgraded; {TABLE['auth-mixed'].advice}"
+        f"{', '.join(named)}, but will once all members are upgraded; "
+        f"{PROBLEM_KINDS_BY_CODE['auth-mixed'].advice}"
     )

@@ -7,22 +7,25 @@ from typing import Final
 
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempt
-from kingbus.state.retention import Need
-from kingbus.texts import and_more
+from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.texts import and_more_suffix
 
-RECENT_SECONDS: Final = 300.0
+REFUSAL_RELEVANT_SECONDS: Final = 300.0
 """A replica's refused login is reported for at least this long. By default a replica retries once a
 minute.
 """
-SEEN_LATE_SECONDS: Final = 15.0
+LAST_SEEN_TOLERANCE_SECONDS: Final = 15.0
 """A tolerance for the time at which a replica was last seen, which may be up to this much later
 than its real disconnect.
 """
-NAMED_MAX: Final = 5
+ADDRESSES_IN_MESSAGE_MAX: Final = 5
 
 
-def refusal_problems(
-    attempts: Mapping[str, Sequence[Attempt]], away: Sequence[Need], *, has_replicas: bool
+def refused_login_problems(
+    attempts: Mapping[str, Sequence[Attempt]],
+    away: Sequence[ReplicaRetentionNeed],
+    *,
+    has_replicas: bool,
 ) -> dict[str, Problem]:
     """Return a problem for each member that refuses replicas' logins. `attempts` is keyed by member
     too.
@@ -45,15 +48,18 @@ def refusal_problems(
         address, ago, is_refused = attempt
         if not is_refused or attached_ago.get(address, ago) < ago:
             return False
-        return ago < max(RECENT_SECONDS, away_for.get(address, any_away_for) + SEEN_LATE_SECONDS)
+        return ago < max(
+            REFUSAL_RELEVANT_SECONDS,
+            away_for.get(address, any_away_for) + LAST_SEEN_TOLERANCE_SECONDS,
+        )
 
     return {
-        name: Problem(code="replicas-login", text=_text(refused))
+        name: Problem(code="replicas-login", text=_refused_logins_message(refused))
         for name, at_member in attempts.items()
         if (refused := sorted(each.address for each in at_member if matters(each)))
     }
 
 
-def _text(addresses: Sequence[str]) -> str:
-    more = and_more(len(addresses) - NAMED_MAX)
-    return f"replicas cannot log in from {', '.join(addresses[:NAMED_MAX])}{more}"
+def _refused_logins_message(addresses: Sequence[str]) -> str:
+    more = and_more_suffix(len(addresses) - ADDRESSES_IN_MESSAGE_MAX)
+    return f"replicas cannot log in from {', '.join(addresses[:ADDRESSES_IN_MESSAGE_MAX])}{more}"

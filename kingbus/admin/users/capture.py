@@ -6,26 +6,26 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.accounts.roles import ANYONE, Caller
+from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, Caller
 from kingbus.accounts.users import MONITOR, PROCESS, REPLICATION
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.pb.command_pb2 import SourceAccount, User
-from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret, WrongKeyError
-from kingbus.state.contents import copy_of
+from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret, WrongKeyError
+from kingbus.state.contents import copy_protobuf_message
 
-TABLES_BYTES_MAX: Final = 256 << 10
+ALL_TABLE_LISTS_BYTES_MAX: Final = 256 << 10
 """The size limit for the `--tables` patterns of all users together, because they are part of every
 stored copy of the cluster's state.
 """
 
 
-def packed_account(account: SourceAccount) -> str:
+def encode_source_account(account: SourceAccount) -> str:
     """Encode a source account in base64, as `schema.ChangeUsers.queries` expects."""
     return b64encode(account.SerializeToString()).decode()
 
 
-def with_options(user: User, order: schema.ChangeUsers) -> User:
+def apply_capture_options(user: User, order: schema.ChangeUsers) -> User:
     """Apply the `--tables` and `--queries-as` options of a request to a user. An option that the
     request omits keeps its value.
     """
@@ -38,25 +38,28 @@ def with_options(user: User, order: schema.ChangeUsers) -> User:
     return user
 
 
-def has_options(user: User) -> bool:
+def has_capture_options(user: User) -> bool:
     """Return whether the relay user is limited to some tables (`--tables`) or has its queries
     forwarded to the source (`--queries-as`).
     """
     return bool(user.tables) or user.HasField("queries")
 
 
-def check_size(users: Iterable[User]) -> None:
+def check_total_table_list_size(users: Iterable[User]) -> None:
     """Raise ConflictError if the `--tables` patterns of all users together exceed their size
     limit.
     """
-    if sum(len(each.encode()) for user in users for each in user.tables) > TABLES_BYTES_MAX:
+    if (
+        sum(len(each.encode()) for user in users for each in user.tables)
+        > ALL_TABLE_LISTS_BYTES_MAX
+    ):
         raise ConflictError(
-            f"the tables of all users together may take {TABLES_BYTES_MAX} bytes at most",
+            f"the tables of all users together may take {ALL_TABLE_LISTS_BYTES_MAX} bytes at most",
             hint="name whole databases: DB.*",
         )
 
 
-def check_rights(user: User) -> None:
+def check_rights_allow_capture(user: User) -> None:
     """Raise ConflictError if the user has a right that is incompatible with --tables or
     --queries-as.
     """
@@ -75,7 +78,7 @@ def check_rights(user: User) -> None:
         )
 
 
-def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
+def check_no_shared_source_account(users: Iterable[User], channel: int, receiver: str) -> None:
     """Raise ConflictError if a user's forwarded queries would run under the account with which the
     relay itself replicates from the source. Such a user could end the relay's binlog dump or change
     its password.
@@ -89,11 +92,11 @@ def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
             )
 
 
-def check_unshadowed(users: Iterable[User], name: str) -> None:
+def check_no_listener_user_clash(users: Iterable[User], name: str) -> None:
     """Raise ConflictError if starting a node's listener with this user name would override a
     cluster user that has `--tables` or `--queries-as`, and so lift its restrictions.
     """
-    if any(user.name == name and has_options(user) for user in users):
+    if any(user.name == name and has_capture_options(user) for user in users):
         raise shadowed_user_error(name)
 
 
@@ -107,11 +110,11 @@ def shadowed_user_error(name: str) -> ConflictError:
     )
 
 
-def loopholes(user: replies.UserData, caller: Caller) -> Iterator[str]:
+def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iterator[str]:
     """Yield warnings about ways around a user's table restriction that only the administrator can
     close.
     """
-    if user.tables and caller is ANYONE:
+    if user.tables and caller is CALLER_WITHOUT_AUTH:
         yield (
             "the admin API asks for no credentials, so whoever reaches it can read every table: "
             "set auth.token-file"
@@ -131,11 +134,11 @@ def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterato
         if not user.HasField("queries") or user.queries.password.key_id == secret.key_id:
             continue
         try:
-            password = secret.open(user.queries.password, QUERIES_PASSWORD)
+            password = secret.open(user.queries.password, QUERIES_PASSWORD_PURPOSE)
         except WrongKeyError:
             # Skip a password that cannot be decrypted, because it was unreadable before and must
             # not block the key rotation.
             continue
-        changed = copy_of(user)
-        changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD))
+        changed = copy_protobuf_message(user)
+        changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD_PURPOSE))
         yield changed

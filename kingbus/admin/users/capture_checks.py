@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import SourceAccount, stored_user
+from kingbus.accounts.users import SourceAccount, user_from_stored_record
 from kingbus.admin.users import cascades
 from kingbus.errors import KingbusError
 from kingbus.inputs.name_patterns import NamePattern
@@ -19,27 +19,32 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_rows import Readable
-from kingbus.replicas.proxy.source_access import SourceAccess, source_of
-from kingbus.search.criteria import Criteria
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.replicas.proxy.source_access import SourceAccess, current_source_server
+from kingbus.search.criteria import SearchCriteria
 from kingbus.search.search import Search
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
-from kingbus.servers.statement_link import StatementLink
-from kingbus.servers.wire.driver import ClientTraits
-from kingbus.texts import plain
+from kingbus.servers.foreign_keys import (
+    FOREIGN_KEY_COLUMNS_QUERY,
+    FOREIGN_KEY_RULES_QUERY,
+    ForeignKey,
+    parse_foreign_keys,
+)
+from kingbus.servers.statement_link import PassThroughConnection
+from kingbus.servers.wire.driver import ClientSessionOptions
+from kingbus.texts import escape_and_truncate
 
-SOURCE_SECONDS_MAX: Final = 10.0
-SEARCH_SECONDS_MAX: Final = 4.0
-_FOUND_MAX: Final = 20
+SOURCE_QUERY_SECONDS_MAX: Final = 10.0
+LOG_SEARCH_SECONDS_MAX: Final = 4.0
+_MATCHES_PER_PATTERN_MAX: Final = 20
 _CASE_ERRORS_MAX: Final = 5
-_MISSING_TABLE: Final = "kingbus_no_such_table"
-_NO_SUCH_TABLE: Final = 1146
+_NONEXISTENT_TABLE_NAME: Final = "kingbus_no_such_table"
+_ER_NO_SUCH_TABLE: Final = 1146
 
-_Names = list[tuple[str, str]]
+_DatabaseTablePairs = list[tuple[str, str]]
 
 
-async def option_warnings(
+async def capture_option_warnings(
     user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
 ) -> list[str]:
     """Test a user's `--tables` and `--queries-as` options against the source or the binary log.
@@ -47,26 +52,28 @@ async def option_warnings(
     """
     patterns = TablePatterns.of(user.tables, ignore_case) if user.tables else None
     unchecked = [cascades.unchecked(patterns)] if patterns else []
-    if access is None or source_of(log.state) is None:
+    if access is None or current_source_server(log.state) is None:
         return unchecked
     warnings = []
-    if account := stored_user(user).queries:
+    if account := user_from_stored_record(user).queries:
         try:
             return await _warnings_from_source(access, account, patterns)
         except KingbusError as error:
             warnings.append(f"--queries-as does not work at present: {error.explain()}")
     if patterns:
         where = "in a short search of the log: check the spelling, unless it is idle or yet to come"
-        warnings += _unmatched_warnings(patterns, await _names_in_log(log, patterns), where)
+        warnings += _unmatched_pattern_warnings(
+            patterns, await _find_table_names_in_log(log, patterns), where
+        )
     return warnings + unchecked
 
 
-def _unmatched_warnings(
+def _unmatched_pattern_warnings(
     patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str
 ) -> Iterator[str]:
     yield from sorted({patterns.case_error(*name) for name in names} - {""})[:_CASE_ERRORS_MAX]
     if unmatched := patterns.unmatched(names) + patterns.unmatched_exclusions(names):
-        yield f"--tables {plain(','.join(unmatched), 1000)} matches no table {where}"
+        yield f"--tables {escape_and_truncate(','.join(unmatched), 1000)} matches no table {where}"
 
 
 async def _warnings_from_source(
@@ -74,40 +81,48 @@ async def _warnings_from_source(
 ) -> list[str]:
     """Log in at the source, and return warnings about the table patterns, if there are any."""
     server = access.present()
-    with trio.move_on_after(SOURCE_SECONDS_MAX):
-        with closing(await access.open(server, account, ClientTraits())) as link:
+    with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
+        with closing(await access.open(server, account, ClientSessionOptions())) as link:
             if patterns is None:
                 return []
-            names, keys = await _names_at_source(link, patterns)
-            where = f"that {plain(account.user)} can see at the source: check spelling and grants"
+            names, keys = await _query_tables_and_foreign_keys(link, patterns)
+            where = (
+                f"that {escape_and_truncate(account.user)} can see "
+                "at the source: check spelling and grants"
+            )
             warnings = [
-                *_unmatched_warnings(patterns, names, where),
+                *_unmatched_pattern_warnings(patterns, names, where),
                 *cascades.among(keys, patterns),
             ]
-            if patterns.unmatched(names) or not await _reads_all(link, patterns):
+            if patterns.unmatched(names) or not await _can_read_all_tables(link, patterns):
                 warnings.append(cascades.unchecked(patterns))
             return warnings
-    raise SourceUnreachableError(f"{server.address}: no answer within {SOURCE_SECONDS_MAX:.0f} s")
+    raise SourceUnreachableError(
+        f"{server.address}: no answer within {SOURCE_QUERY_SECONDS_MAX:.0f} s"
+    )
 
 
-async def _names_at_source(
-    link: StatementLink, patterns: TablePatterns
-) -> tuple[_Names, list[ForeignKey]]:
+async def _query_tables_and_foreign_keys(
+    link: PassThroughConnection, patterns: TablePatterns
+) -> tuple[_DatabaseTablePairs, list[ForeignKey]]:
     """Query the source for the tables and foreign keys in the patterns' databases, ignoring
     case.
     """
     databases = {pattern.db.lower() for pattern in (*patterns.inclusions, *patterns.exclusions)}
     found = await link.ask(
         "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
-        f" WHERE {_is_among('table_schema', databases)} AND table_type <> 'VIEW'"
+        f" WHERE {_database_filter_sql('table_schema', databases)} AND table_type <> 'VIEW'"
     )
     names = [(str(row[0]), str(row[-1])) for row in found.rows] if found else []
-    own = f" AND {_is_among('constraint_schema', databases)}"
-    keys, rules = await link.ask(KEYS + own), await link.ask(RULES + own)
-    return names, keys_of(keys.rows if keys else (), rules.rows if rules else ())
+    own = f" AND {_database_filter_sql('constraint_schema', databases)}"
+    keys, rules = (
+        await link.ask(FOREIGN_KEY_COLUMNS_QUERY + own),
+        await link.ask(FOREIGN_KEY_RULES_QUERY + own),
+    )
+    return names, parse_foreign_keys(keys.rows if keys else (), rules.rows if rules else ())
 
 
-def _is_among(column: str, databases: Collection[NamePattern]) -> str:
+def _database_filter_sql(column: str, databases: Collection[NamePattern]) -> str:
     """Build an SQL condition that `column` names one of these databases, whose patterns are given
     in lower case. The condition may also match a few other databases.
     """
@@ -125,7 +140,7 @@ def _is_among(column: str, databases: Collection[NamePattern]) -> str:
     return f"({' OR '.join(conditions)})"
 
 
-async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
+async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatterns) -> bool:
     """Return whether the account may read all of these tables. It cannot see the foreign keys of
     others.
 
@@ -138,22 +153,26 @@ async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
         # hidden from the account.
         if db is None:
             return False
-        name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _MISSING_TABLE))
+        name = ".".join(
+            f"`{each.replace('`', '``')}`" for each in (db, table or _NONEXISTENT_TABLE_NAME)
+        )
         try:
             await link.ask(f"SELECT * FROM {name} LIMIT 0")  # noqa: S608
         except MySQLError as error:
-            if error.code != _NO_SUCH_TABLE:
+            if error.code != _ER_NO_SUCH_TABLE:
                 return False
     return True
 
 
-async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
+async def _find_table_names_in_log(
+    log: ReadableBinlog, patterns: TablePatterns
+) -> _DatabaseTablePairs:
     """Search the log for some tables that match the patterns, ignoring case. The patterns share the
     time limit.
     """
-    names: _Names = []
+    names: _DatabaseTablePairs = []
     wanted = (*patterns.inclusions, *patterns.exclusions)
-    deadline = trio.current_time() + SEARCH_SECONDS_MAX
+    deadline = trio.current_time() + LOG_SEARCH_SECONDS_MAX
     for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
@@ -161,7 +180,11 @@ async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
         # of results.
         if not pattern.text.startswith("!"):
             texts += (each.text for each in patterns.exclusions)
-        search = Search(log, Criteria.of_tables(TablePatterns.of(texts)), limit=_FOUND_MAX)
+        search = Search(
+            log,
+            SearchCriteria.for_table_patterns(TablePatterns.of(texts)),
+            limit=_MATCHES_PER_PATTERN_MAX,
+        )
         db = pattern.db.lower()
         # Ignore errors, because a purge of binlog files may end the search early.
         with trio.move_on_after(share), suppress(KingbusError):

@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from kingbus.inputs.name_patterns import NamePattern
-from kingbus.inputs.table_patterns import Pattern, TablePatterns, pattern_for
+from kingbus.inputs.table_patterns import Pattern, TablePatterns, exact_table_pattern
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
@@ -17,7 +17,7 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
     table.
     """
     outward = [
-        (str(key.child), pattern_for(key.parent.schema, key.parent.name))
+        (str(key.child), exact_table_pattern(key.parent.schema, key.parent.name))
         for key in keys
         if key.may_change_rows
         and patterns.matches(key.child.schema, key.child.name)
@@ -25,7 +25,8 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
     ]
     if outward:
         children, parents = (
-            plain(",".join(sorted(set(names))), 1000) for names in zip(*outward, strict=True)
+            escape_and_truncate(",".join(sorted(set(names))), 1000)
+            for names in zip(*outward, strict=True)
         )
         yield (
             f"foreign keys may cascade to {children} from other tables, and the log lacks the "
@@ -45,8 +46,8 @@ def unchecked(patterns: TablePatterns) -> str:
         f"to --tables{_exclusion_advice(patterns)}: SELECT DISTINCT {', '.join(parent)}"
         " FROM information_schema.referential_constraints"
         " WHERE CONCAT(update_rule, delete_rule) REGEXP 'CASCADE|SET'"
-        f" AND ({_is_listed(patterns, 'constraint_schema', 'table_name')})"
-        f" AND NOT ({_is_listed(patterns, *parent)});"
+        f" AND ({_table_is_listed_sql(patterns, 'constraint_schema', 'table_name')})"
+        f" AND NOT ({_table_is_listed_sql(patterns, *parent)});"
     )
 
 
@@ -57,43 +58,49 @@ def _exclusion_advice(patterns: TablePatterns) -> str:
     return ", and remove any exclusion that matches them" if patterns.exclusions else ""
 
 
-def _is_listed(patterns: TablePatterns, *columns: str) -> str:
+def _table_is_listed_sql(patterns: TablePatterns, *columns: str) -> str:
     """Build the SQL condition that the database and the table in these two columns match a user's
     `--tables` patterns.
     """
     # Compare as bytes, because the information_schema of most servers ignores case and accents.
     form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
     db_column, table_column = map(form.format, columns)
-    included = _matches_any(patterns.inclusions, db_column, table_column)
+    included = _matches_any_pattern_sql(patterns.inclusions, db_column, table_column)
     if not patterns.exclusions:
         return included
-    return f"({included}) AND NOT ({_matches_any(patterns.exclusions, db_column, table_column)})"
+    return (
+        f"({included}) AND NOT "
+        f"({_matches_any_pattern_sql(patterns.exclusions, db_column, table_column)})"
+    )
 
 
-def _matches_any(patterns: Sequence[Pattern], db_column: str, table_column: str) -> str:
+def _matches_any_pattern_sql(patterns: Sequence[Pattern], db_column: str, table_column: str) -> str:
     names = [key for pattern in patterns if (key := pattern.key)]
     lists = {
-        db_column: [_literal(db) for db, table in names if table is None],
+        db_column: [_quote_name_literal(db) for db, table in names if table is None],
         f"({db_column}, {table_column})": [
-            f"({_literal(db)}, {_literal(table)})" for db, table in names if table
+            f"({_quote_name_literal(db)}, {_quote_name_literal(table)})"
+            for db, table in names
+            if table
         ],
     }
     conditions = [f"{what} IN ({', '.join(each)})" for what, each in lists.items() if each]
     conditions += (
-        f"({_like(db_column, pattern.db)} AND {_like(table_column, pattern.table)})"
+        f"({_like_condition_sql(db_column, pattern.db)} AND "
+        f"{_like_condition_sql(table_column, pattern.table)})"
         for pattern in patterns
         if not pattern.key
     )
     return " OR ".join(conditions)
 
 
-def _like(column: str, name: NamePattern) -> str:
+def _like_condition_sql(column: str, name: NamePattern) -> str:
     """Write a LIKE condition. It escapes with `|`, since a backslash depends on the SQL mode."""
     text = "%".join(re.sub(r"[%_|]", r"|\g<0>", piece) for piece in name.pieces)
-    return f"{column} LIKE {_literal(text)} ESCAPE '|'"
+    return f"{column} LIKE {_quote_name_literal(text)} ESCAPE '|'"
 
 
-def _literal(name: str) -> str:
+def _quote_name_literal(name: str) -> str:
     """Quote a name so that it means the same in any SQL mode and character set, and in a shell's
     double quotes.
     """

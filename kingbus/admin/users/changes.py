@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.hosts import HostError, host_of, split_account
-from kingbus.accounts.roles import Role, right_of, role_of
-from kingbus.accounts.users import ALL_RIGHTS, REPLICATION, is_native, new_user
+from kingbus.accounts.hosts import HostError, parse_account_host, split_account
+from kingbus.accounts.roles import Role, highest_role_for_rights, right_required_for_role
+from kingbus.accounts.users import ALL_RIGHTS, REPLICATION, allows_native_password, new_user
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -29,43 +29,43 @@ from kingbus.admin.api.errors import (
 )
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import (
-    CHANGE,
-    Applied,
+    CHANGE_ERROR_STATUSES,
+    AppliedState,
     Call,
     ChannelName,
     LeaderCall,
-    Repeat,
+    RepeatedRequestRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.users import capture
 from kingbus.admin.users.plan import (
+    build_change_users_request,
     listener_user_names,
-    order_of,
-    plan_users,
-    with_passwords,
-    without_users,
+    plan_user_changes,
+    remove_listener_users,
+    set_listener_passwords,
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
-from kingbus.inputs.user_names import masked
+from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
 from kingbus.relay.relays import Relays
-from kingbus.security.secrets import QUERIES_PASSWORD
-from kingbus.state.accounts import ANY_HOST, account_key, key_of
+from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE
+from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import shell_arguments
+from kingbus.texts import format_shell_arguments
 
-CHANGE_USERS: Final = "/internal/users"
-STORE_USER: Final = "/internal/users/store"
+CHANGE_USERS_PATH: Final = "/internal/users"
+LEGACY_STORE_USER_PATH: Final = "/internal/users/store"
 """The path of an internal request to store a user, which only nodes that run kingbus 0.2.0 still
 send.
 """
-_HINTS_MAX: Final = 5
-_SECRET_BYTES: Final = 24
+_ACCOUNTS_IN_HINT_MAX: Final = 5
+_GENERATED_PASSWORD_BYTES: Final = 24
 """The random bytes of a generated password. They make 32 characters, the maximum for CHANGE
 REPLICATION SOURCE TO.
 """
@@ -81,7 +81,7 @@ async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]
     """
     left_out: list[str]
     try:
-        left_out = await forward("PUT", CHANGE_USERS, order)
+        left_out = await forward("PUT", CHANGE_USERS_PATH, order)
     except KingbusError as error:
         if status_of(error) != 400:
             raise
@@ -93,23 +93,26 @@ async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]
                 hint="upgrade every member first",
             ) from error
         if "only_rights" in order:
-            return await _send_in_steps(forward, order)
+            return await _send_as_grant_and_revoke(forward, order)
         # Retry without the digests for fast logins, which an older leader does not know. They only
         # save a full authentication.
-        users = [_without(user, "sha2_digest") for user in order["users"]]
-        left_out = await forward("PUT", CHANGE_USERS, {**order, "users": users})
+        users = [_dict_without_keys(user, "sha2_digest") for user in order["users"]]
+        left_out = await forward("PUT", CHANGE_USERS_PATH, {**order, "users": users})
     return left_out
 
 
-async def _send_in_steps(forward: Forward, order: dict[str, Any]) -> list[str]:
+async def _send_as_grant_and_revoke(forward: Forward, order: dict[str, Any]) -> list[str]:
     """Change a user's rights with separate GRANT and REVOKE requests, because a leader that runs
     kingbus 0.2.0 cannot replace them in one step.
 
     GRANT comes first, so that the user never lacks both the old and the new role.
     """
-    rights, first = order["only_rights"], _without(order, "only_rights")
+    rights, first = order["only_rights"], _dict_without_keys(order, "only_rights")
     left_out = await send_user_change(forward, first)
-    users = [_without(user, "sha2", "native", "sha2_digest", "discard") for user in order["users"]]
+    users = [
+        _dict_without_keys(user, "sha2", "native", "sha2_digest", "discard")
+        for user in order["users"]
+    ]
     for action, named in (("grant", rights), ("revoke", sorted(ALL_RIGHTS - set(rights)))):
         await send_user_change(
             forward, {**first, "action": action, "users": users, "rights": named}
@@ -117,11 +120,11 @@ async def _send_in_steps(forward: Forward, order: dict[str, Any]) -> list[str]:
     return left_out
 
 
-def _without(body: Mapping[str, Any], *keys: str) -> dict[str, Any]:
+def _dict_without_keys(body: Mapping[str, Any], *keys: str) -> dict[str, Any]:
     return {key: value for key, value in body.items() if key not in keys}
 
 
-def _are_dropped(applied: Applied, body: Any) -> bool:
+def _are_users_dropped(applied: AppliedState, body: Any) -> bool:
     keys = {account_key(user["name"], user.get("host", ANY_HOST)) for user in body["users"]}
     left = keys & set(applied.state.users)
     return body["action"] == "drop" and not left
@@ -141,47 +144,53 @@ class UserRecords:
 
     @LeaderCall(
         "PUT",
-        CHANGE_USERS,
-        repeat=Repeat(refused=404, is_done=_are_dropped, answer=lambda _applied, _body: []),
+        CHANGE_USERS_PATH,
+        repeat=RepeatedRequestRule(
+            refused=404, is_done=_are_users_dropped, answer=lambda _applied, _body: []
+        ),
     )
     async def change_users(self, request: schema.ChangeUsers) -> list[str]:
         """Change the cluster's users, and return the names of the users that were skipped."""
         async with self.lock:
-            change = plan_users(self._relays.state, request)
+            change = plan_user_changes(self._relays.state, request)
             if change.changes is not None:
-                self.check_options(change.changes.users)
+                self.check_capture_options(change.changes.users)
                 if request.queries:
-                    self._check_key(change.changes.users[0].queries)
+                    self._check_password_key_is_current(change.changes.users[0].queries)
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
         return change.left_out
 
-    def check_options(self, changed: Iterable[User]) -> None:
+    def check_capture_options(self, changed: Iterable[User]) -> None:
         """Raise ConflictError if the `--tables` or `--queries-as` options of these users are too
         long, conflict with their rights, or use the relay's own account on the source.
         """
-        users = {key_of(user): user for user in changed if capture.has_options(user)}
+        users = {
+            get_user_account_key(user): user
+            for user in changed
+            if capture.has_capture_options(user)
+        }
         if not users:
             return
-        capture.check_size({**self._relays.state.users, **users}.values())
+        capture.check_total_table_list_size({**self._relays.state.users, **users}.values())
         for user in users.values():
-            capture.check_rights(user)
+            capture.check_rights_allow_capture(user)
         for number, log in self._relays.channels.items():
             if (source := log.state.source_config) is not None:
-                capture.check_receiver(users.values(), number, source.user)
+                capture.check_no_shared_source_account(users.values(), number, source.user)
 
-    def _check_key(self, account: SourceAccount) -> None:
+    def _check_password_key_is_current(self, account: SourceAccount) -> None:
         """Raise UnavailableError if the password was encrypted with a key other than the current
         one.
 
-        A password that is encrypted with the former key and arrives after `reseal` would become
-        unreadable.
+        A password that is encrypted with the former key and arrives after
+        `reencrypt_source_passwords` would become unreadable.
         """
         announced = self._relays.state.cluster_key
         if announced is not None and announced.key_id != account.password.key_id:
             raise UnavailableError("the cluster key has just changed", hint="repeating is safe")
 
-    async def reseal(self) -> None:
+    async def reencrypt_source_passwords(self) -> None:
         """Re-encrypt the passwords of the users' source accounts with the current cluster key."""
         async with self.lock:
             state, secret = self._relays.state, self._keys.secret
@@ -191,26 +200,26 @@ class UserRecords:
             if users:
                 await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
 
-    @LeaderCall("POST", STORE_USER)
+    @LeaderCall("POST", LEGACY_STORE_USER_PATH)
     async def store_new(self, body: object) -> str:
         """Create a user for a member of 0.2.0, which sends a `User` instead of a `ChangeUsers`."""
-        await self.change_users(order_of(unpacked(body, User()), is_new=True))
+        await self.change_users(build_change_users_request(unpacked(body, User()), is_new=True))
         return ""
 
-    @LeaderCall("PUT", STORE_USER)
+    @LeaderCall("PUT", LEGACY_STORE_USER_PATH)
     async def store_changed(self, body: object) -> str:
         """Change an existing user for a member of 0.2.0; see `store_new`."""
-        await self.change_users(order_of(unpacked(body, User()), is_new=False))
+        await self.change_users(build_change_users_request(unpacked(body, User()), is_new=False))
         return ""
 
 
-def no_user(name: str) -> NotFoundError:
+def no_such_user_error(name: str) -> NotFoundError:
     """Build the error for a user name that the cluster does not have."""
-    return NotFoundError(f"no such user: {masked(name)}", hint="kingbus user list")
+    return NotFoundError(f"no such user: {mask_password_in_name(name)}", hint="kingbus user list")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Account:
+class _ResolvedAccount:
     """The account that a request names. It may exist as a cluster user, as a listener's own user,
     or as both.
     """
@@ -255,35 +264,37 @@ class UserOperations:
         names = {number: name for name, number in self._states()[""].channels.items()}
         users = self._states()[""].users
         found = [
-            _data(user, names.get(user.channel, ""))
+            _describe_user(user, names.get(user.channel, ""))
             for _, user in sorted(users.items())
             if not user.HasField("end")
         ]
         if channel:
             return [each for each in found if each.channel == channel]
-        return sorted([*found, *self._of_listeners()], key=lambda each: each.name)
+        return sorted([*found, *self._list_listener_users()], key=lambda each: each.name)
 
     @Route(
         "POST",
         "/users",
         role=Role.ADMIN,
         summary="Create a user for API, command line and SQL",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
         dials=(),
     )
     async def create(self, request: schema.CreateUser, call: Call) -> replies.NewUserData:
         """Create a user; its password is shown only here."""
-        number, host = self._number(request.channel), request.host or ANY_HOST
-        captured = await self._capture_fields(request, request.name, User())
-        password = request.password or secrets.token_urlsafe(_SECRET_BYTES)
-        right = right_of(Role[request.role.upper()])
+        number, host = self._channel_number(request.channel), request.host or ANY_HOST
+        captured = await self._build_capture_fields(request, request.name, User())
+        password = request.password or secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
+        right = right_required_for_role(Role[request.role.upper()])
         # Store the unsalted digests only for the replication role, because only replicas depend on
         # the logins that need them.
         user = await _user_with_password(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
-        await self._send(order_of(user, is_new=True).model_copy(update=captured))
-        reply = self._reply(request.name, host, "" if request.password else password)
-        reply.warnings = await self._warnings(reply, call) if captured else []
+        await self._send_change_to_leader(
+            build_change_users_request(user, is_new=True).model_copy(update=captured)
+        )
+        reply = self._build_user_reply(request.name, host, "" if request.password else password)
+        reply.warnings = await self._capture_warnings_for_user(reply, call) if captured else []
         return reply
 
     @Route(
@@ -292,7 +303,7 @@ class UserOperations:
         name="change_user",
         role=Role.ADMIN,
         summary="Change a user's role, password, tables or account at the source",
-        failures=CHANGE,
+        failures=CHANGE_ERROR_STATUSES,
         dials=(),
     )
     async def change(self, request: schema.ChangeUser, call: Call) -> replies.NewUserData:
@@ -306,54 +317,64 @@ class UserOperations:
         options["tables"] = ",".join(request.tables or ())
         if request.queries_password is not None:
             options["queries_password_file"] = "FILE"
-        account = self._find(request, "kingbus user set", options)
+        account = self._resolve_account(request, "kingbus user set", options)
         stored = account.stored
         if stored is None and request.role is not None:
             raise ConflictError(
                 f"user {account.name} is a listener's own",
                 hint="its rights change when the listener is started again",
             )
-        captured = await self._capture_fields(request, account.name, stored or User())
+        captured = await self._build_capture_fields(request, account.name, stored or User())
         if request.all_tables:
             captured["tables"] = []
         if request.no_queries:
             captured["queries"] = ""
-        rights = [right_of(Role[request.role.upper()])] if request.role else []
+        rights = [right_required_for_role(Role[request.role.upper()])] if request.role else []
         password = request.password or ""
         if request.new_password:
-            password = secrets.token_urlsafe(_SECRET_BYTES)
+            password = secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
         user = User(name=account.name)
         if password:
             # With a new role, store the password as for a new account. Otherwise keep the format of
             # the old password.
-            native = account.is_own or (REPLICATION in rights if rights else is_native(stored))
+            native = account.is_own or (
+                REPLICATION in rights if rights else allows_native_password(stored)
+            )
             user = await _user_with_password(account.name, password, native=native)
-        user.MergeFrom(User(host=account.host, channel=self._number(request.channel)))
+        user.MergeFrom(User(host=account.host, channel=self._channel_number(request.channel)))
         if account.is_own and password:
             await self._store_listener_users(
-                partial(with_passwords, order=order_of(user, is_new=False))
+                partial(
+                    set_listener_passwords, order=build_change_users_request(user, is_new=False)
+                )
             )
         if stored is not None:
             user.rights.extend(rights)
-            await self._send(order_of(user, is_new=False).model_copy(update=captured))
+            await self._send_change_to_leader(
+                build_change_users_request(user, is_new=False).model_copy(update=captured)
+            )
         shown = password if request.new_password else ""
-        reply = self._reply(account.name, account.host, shown, is_own=stored is None)
-        reply.warnings = await self._warnings(reply, call) if captured else []
+        reply = self._build_user_reply(account.name, account.host, shown, is_own=stored is None)
+        reply.warnings = await self._capture_warnings_for_user(reply, call) if captured else []
         return reply
 
-    @Route("DELETE", "/users", role=Role.ADMIN, summary="Drop a user", failures=CHANGE)
+    @Route(
+        "DELETE", "/users", role=Role.ADMIN, summary="Drop a user", failures=CHANGE_ERROR_STATUSES
+    )
     async def drop(self, request: schema.NameUser) -> list[replies.UserData]:
         """Drop a user; returns the remaining users."""
-        account = self._find(request, "kingbus user drop", {})
+        account = self._resolve_account(request, "kingbus user drop", {})
         if account.is_own:
-            await self._store_listener_users(partial(without_users, names={account.name}))
+            await self._store_listener_users(partial(remove_listener_users, names={account.name}))
         if account.stored is not None:
             user = schema.ChangedUser(name=account.name, host=account.host)
-            within = self._number(request.channel)
-            await self._send(schema.ChangeUsers(action="drop", users=[user], within=within))
+            within = self._channel_number(request.channel)
+            await self._send_change_to_leader(
+                schema.ChangeUsers(action="drop", users=[user], within=within)
+            )
         return self.all(request.channel)
 
-    async def _capture_fields(
+    async def _build_capture_fields(
         self, request: schema.CaptureOptions, name: str, stored: User
     ) -> dict[str, object]:
         """Build the `ChangeUsers` fields for the user's tables and source account, encrypting the
@@ -369,63 +390,69 @@ class UserOperations:
                     f"user {name} has no account at the source for this password",
                     hint="name one: --queries-as SOURCE_USER",
                 )
-            sealed = (await self._keys.wait()).seal(request.queries_password, QUERIES_PASSWORD)
+            sealed = (await self._keys.wait()).seal(
+                request.queries_password, QUERIES_PASSWORD_PURPOSE
+            )
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
-            fields["queries"] = capture.packed_account(account)
-        if fields and any(name in listener_user_names(each) for each in self._listeners()):
+            fields["queries"] = capture.encode_source_account(account)
+        if fields and any(
+            name in listener_user_names(each) for each in self._listener_configs_by_channel()
+        ):
             raise capture.shadowed_user_error(name)
         return fields
 
-    async def _warnings(self, user: replies.UserData, call: Call) -> list[str]:
+    async def _capture_warnings_for_user(self, user: replies.UserData, call: Call) -> list[str]:
         stored = self._states()[""].users.get(account_key(user.name, user.host))
         found = await self._slips(stored, user.channel) if stored else []
-        return [*found, *capture.loopholes(user, call.caller)]
+        return [*found, *capture.table_filter_bypass_warnings(user, call.caller)]
 
-    async def _send(self, order: schema.ChangeUsers) -> None:
+    async def _send_change_to_leader(self, order: schema.ChangeUsers) -> None:
         await send_user_change(self._forward, order.model_dump(exclude_defaults=True))
 
-    def administers(self, name: str) -> bool:
+    def has_admin_named(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""
         return any((each.name, each.role) == (name, str(Role.ADMIN)) for each in self.all())
 
-    def _of_listeners(self) -> Iterable[replies.UserData]:
+    def _list_listener_users(self) -> Iterable[replies.UserData]:
         """Yield the users with which listeners were started."""
         nodes: dict[tuple[str, str, Role], list[str]] = defaultdict(list)
         for channel, state in self._states().items():
             for member in self._node.cluster:
                 server = state.servers.get(member.id)
                 for user in server.users if server is not None else ():
-                    nodes[user.name, channel, role_of(user.rights)].append(member.name)
+                    nodes[user.name, channel, highest_role_for_rights(user.rights)].append(
+                        member.name
+                    )
         for (name, channel, role), members in nodes.items():
             yield replies.UserData(
                 name=name, role=str(role), channel=channel, listener_of=sorted(members)
             )
 
-    def _find(
+    def _resolve_account(
         self, request: schema.NameUser, command: str, options: Mapping[str, object]
-    ) -> _Account:
+    ) -> _ResolvedAccount:
         """Find the account that a request names.
 
         If the request gives no host, use the only account of that name, or else the account for any
         host, as SQL does. Raises NotFoundError, or ConflictError with a hint that repeats `command`
         and `options` for each matching account.
         """
-        number, listed = self._number(request.channel), self.all(request.channel)
+        number, listed = self._channel_number(request.channel), self.all(request.channel)
         name, host = request.name, request.host
         # Try the whole text as a name first, because a name may itself contain an @.
         is_name = host is not None or any(each.name == name for each in listed)
         if not is_name and (parts := split_account(name)) is not None:
             with suppress(HostError):
-                name, host = parts[0], host_of(parts[1]).text
+                name, host = parts[0], parse_account_host(parts[1]).text
         hosts = sorted({each.host for each in listed if each.name == name})
         if host is None:
             host = hosts[0] if len(hosts) == 1 else ANY_HOST
         if host not in hosts:
             if not hosts:
-                raise no_user(request.name)
+                raise no_such_user_error(request.name)
             choices = (
-                shell_arguments(name, host=each, channel=request.channel, **options)
-                for each in hosts[:_HINTS_MAX]
+                format_shell_arguments(name, host=each, channel=request.channel, **options)
+                for each in hosts[:_ACCOUNTS_IN_HINT_MAX]
             )
             hint = "name its host: " + " or ".join(f"`{command} {each}`" for each in choices)
             if (name, request.host) == (request.name, None):
@@ -433,15 +460,17 @@ class UserOperations:
             raise NotFoundError(f"no such user: {name}@{host}", hint=hint)
         key = account_key(name, host)
         stored = self._states()[""].users.get(key)
-        return _Account(
+        return _ResolvedAccount(
             name=name,
             host=host,
             stored=None if stored is None or stored.HasField("end") else stored,
             is_own=not number
-            and any(key in listener_user_names(each) for each in self._listeners()),
+            and any(
+                key in listener_user_names(each) for each in self._listener_configs_by_channel()
+            ),
         )
 
-    def _listeners(self) -> Iterator[Mapping[int, ServerConfig]]:
+    def _listener_configs_by_channel(self) -> Iterator[Mapping[int, ServerConfig]]:
         """Yield the listener configurations of each channel, without those of removed members."""
         members = {member.id for member in self._node.cluster}
         for state in self._states().values():
@@ -450,11 +479,13 @@ class UserOperations:
     async def _store_listener_users(
         self, change: Callable[[Mapping[int, ServerConfig]], Iterable[ServerConfig]]
     ) -> None:
-        changed = [config for servers in self._listeners() for config in change(servers)]
+        changed = [
+            config for servers in self._listener_configs_by_channel() for config in change(servers)
+        ]
         for config in changed:
             await self._store_server(config)
 
-    def _number(self, channel: str) -> int:
+    def _channel_number(self, channel: str) -> int:
         if not channel:
             return 0
         number = self._states()[""].channels.get(channel)
@@ -462,20 +493,22 @@ class UserOperations:
             raise NotFoundError(f"no such channel: {channel}", hint="kingbus channel list")
         return number
 
-    def _reply(
+    def _build_user_reply(
         self, name: str, host: str, password: str, *, is_own: bool = False
     ) -> replies.NewUserData:
         for each in self.all():
             if (each.name, each.host, bool(each.listener_of)) == (name, host, is_own):
                 return replies.NewUserData(**dict(each), password=password or None)
-        raise no_user(name)  # The user is missing only if another request has dropped it meanwhile.
+        raise no_such_user_error(
+            name
+        )  # The user is missing only if another request has dropped it meanwhile.
 
 
-def _data(user: User, channel: str) -> replies.UserData:
+def _describe_user(user: User, channel: str) -> replies.UserData:
     return replies.UserData(
         name=user.name,
         host=user.host or ANY_HOST,
-        role=str(role_of(user.rights)),
+        role=str(highest_role_for_rights(user.rights)),
         channel=channel,
         tables=list(user.tables),
         queries_as=user.queries.user,

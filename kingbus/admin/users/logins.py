@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from kingbus.accounts.roles import Caller, role_of
+from kingbus.accounts.roles import Caller, highest_role_for_rights
 from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, Users
 from kingbus.admin.common.catch_up import LaggingError
-from kingbus.admin.users.plan import users_at
+from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.security.requirement import PLAIN, ConnectionTls
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 
 
 class Logins:
@@ -50,7 +50,7 @@ class Logins:
         # occupy more than one core.
         self._hashing = trio.Lock()
 
-    async def require_recent(self) -> None:
+    async def require_recent_accounts(self) -> None:
         """Raise LaggingError while this node is too far behind to know the current accounts."""
         if self._knows_accounts is not None and not await self._knows_accounts():
             raise LaggingError(
@@ -69,7 +69,7 @@ class Logins:
         return self._users.have(ADMIN)
 
     async def check(
-        self, name: str, password: str, *, host: str, client: ConnectionTls = PLAIN
+        self, name: str, password: str, *, host: str, client: ConnectionTls = NO_TLS_CONNECTION
     ) -> Caller | None:
         """Check a name and a password, and return the caller.
 
@@ -91,7 +91,7 @@ class Logins:
         if user is None or not is_right or user.end is not None or not user.require.is_met(client):
             return None
         self._users.remember(user, given)
-        return self._caller(user)
+        return self._caller_for_user(user)
 
     def certified(self, client: ConnectionTls, *, host: str) -> Caller | None:
         """Authenticate by client certificate: return the account that the verified certificate
@@ -103,9 +103,9 @@ class Logins:
         user = self._users.find(client.name, host)
         if user is None or not _certificate_suffices(user) or not user.require.is_met(client):
             return None
-        return self._caller(user)
+        return self._caller_for_user(user)
 
-    def accept_certificates(self, names: Iterable[str]) -> bool:
+    def accepts_any_certificate_name(self, names: Iterable[str]) -> bool:
         """Return whether a client certificate for one of these names would give access to the admin
         API.
 
@@ -115,15 +115,15 @@ class Logins:
         named = (user for name in names for user in self._users.named(name))
         return any(_certificate_suffices(user) or user.rights - {REPLICATION} for user in named)
 
-    def _caller(self, user: ServerUser) -> Caller:
+    def _caller_for_user(self, user: ServerUser) -> Caller:
         return Caller(
             account=user.name,
-            role=role_of(user.rights),
-            channel=self._channel_of(user.channel),
+            role=highest_role_for_rights(user.rights),
+            channel=self._channel_name_for_number(user.channel),
             is_filtered=bool(user.tables),
         )
 
-    def _channel_of(self, number: int) -> str:
+    def _channel_name_for_number(self, number: int) -> str:
         if not number:
             return ""
         names = {each: name for name, each in self._channels().items()}
@@ -138,7 +138,7 @@ class Logins:
         users, listener = self._stored(), self._listener()
         if self._seen[0] is not users or self._seen[1] is not listener:
             own: Sequence[User] = listener.users if listener is not None else ()
-            self._users.replace(users_at(users, own, 0))
+            self._users.replace(list_users_for_listener(users, own, 0))
             self._seen = users, listener
 
 
@@ -153,5 +153,5 @@ def _certificate_suffices(user: ServerUser) -> bool:
 def _matches_fast_digest(account: auth.Account, password: bytes) -> bool:
     """Return whether one of the account's digests for fast logins matches the password."""
     digest = auth.sha2_fast_digest(password)
-    known = (each.fast_digest for each in account.with_retained)
+    known = (each.fast_digest for each in account.current_and_retained)
     return any(each is not None and secrets.compare_digest(digest, each) for each in known)

@@ -11,16 +11,16 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.accounts.hosts import HostError
-from kingbus.accounts.users import ServerUser, stored_user
+from kingbus.accounts.users import ServerUser, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.users.capture import has_options, with_options
+from kingbus.admin.users.capture import apply_capture_options, has_capture_options
 from kingbus.mysql.auth import VerifierError
 from kingbus.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
-from kingbus.state.accounts import ANY_HOST, key_of
-from kingbus.state.contents import copy_of
+from kingbus.state.accounts import ANY_HOST, get_user_account_key
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import shell_arguments
+from kingbus.texts import format_shell_arguments
 
 USERS_MAX: Final = 1000
 """The most users that a cluster may have. Each adds about 150 bytes to every stored copy of the
@@ -29,7 +29,7 @@ cluster's state.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PlannedChange:
+class PlannedUserChange:
     """The result of planning: the changes to propose, or None if there are none, and the keys of
     skipped users.
     """
@@ -38,33 +38,35 @@ class PlannedChange:
     left_out: list[str] = field(default_factory=list)
 
 
-def plan_users(state: RelayState, order: schema.ChangeUsers) -> PlannedChange:
+def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUserChange:
     """Plan the changes to propose for a user request.
 
     Raises NotFoundError for missing users (unless `lenient`), ConflictError for users that already
     exist or belong to a listener, and BadRequestError for an unusable verifier or host.
     """
     if order.action == "create":
-        return _plan_creation(state, order, listener_user_names(state.servers))
+        return _plan_user_creation(state, order, listener_user_names(state.servers))
     seen = {key: user for key, user in state.users.items() if order.within in {0, user.channel}}
     if not order.within:
-        _check_unowned(state, order)
+        _check_users_are_editable(state, order)
     missing = [user.key for user in order.users if user.key not in seen]
     if missing and not order.lenient:
-        raise NotFoundError(f"no user {', '.join(map(_account_text, missing))}")
+        raise NotFoundError(f"no user {', '.join(map(_format_account_key, missing))}")
     present = [user for user in order.users if user.key in seen]
     if order.action == "drop":
         changes = UserChanges(dropped=[user.key for user in present])
-        return PlannedChange(changes=changes if present else None, left_out=missing)
-    users = {user.key: _apply_change(seen[user.key], user, order) for user in present}
+        return PlannedUserChange(changes=changes if present else None, left_out=missing)
+    users = {user.key: _apply_change_to_user(seen[user.key], user, order) for user in present}
     same = [key for key, user in users.items() if user == seen[key]]
     changed = [user for key, user in users.items() if key not in same]
     if order.action == "revoke":
         missing += same
-    return PlannedChange(changes=UserChanges(users=changed) if changed else None, left_out=missing)
+    return PlannedUserChange(
+        changes=UserChanges(users=changed) if changed else None, left_out=missing
+    )
 
 
-def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
+def _check_users_are_editable(state: RelayState, order: schema.ChangeUsers) -> None:
     """Raise ConflictError if the request would change a user that is managed elsewhere: one that
     `server start` created for a node's listener, or the temporary user of a point-in-time recovery.
     """
@@ -83,14 +85,14 @@ def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
             )
 
 
-def _account_text(key: str) -> str:
+def _format_account_key(key: str) -> str:
     return key.replace("\0", "@")
 
 
-def _plan_creation(
+def _plan_user_creation(
     state: RelayState, order: schema.ChangeUsers, owned: Collection[str]
-) -> PlannedChange:
-    requested = {user.key: _new(user, order) for user in order.users}
+) -> PlannedUserChange:
+    requested = {user.key: _build_new_user(user, order) for user in order.users}
     # Treat an identical stored user as done: it has the same random salt, so an earlier attempt of
     # this very request created it.
     done = [key for key, user in requested.items() if state.users.get(key) == user]
@@ -105,54 +107,56 @@ def _plan_creation(
         ]
     if taken and not order.lenient:
         name, _, host = taken[0].partition("\0")
-        arguments = shell_arguments(name, host=host, new_password=True)
+        arguments = format_shell_arguments(name, host=host, new_password=True)
         # Suggest `user set` only if the requester could change the existing account.
         is_settable = not order.within and (
             taken[0] in owned or not state.users[taken[0]].HasField("end")
         )
         raise ConflictError(
-            f"user {', '.join(map(_account_text, taken))} exists already",
+            f"user {', '.join(map(_format_account_key, taken))} exists already",
             hint=f"for another password: kingbus user set {arguments}" if is_settable else "",
         )
     new = [user for key, user in requested.items() if key not in taken and key not in done]
     if len(state.users) + len(new) > USERS_MAX:
         raise ConflictError(f"there may be {USERS_MAX} users at most")
-    return PlannedChange(changes=UserChanges(users=new) if new else None, left_out=taken)
+    return PlannedUserChange(changes=UserChanges(users=new) if new else None, left_out=taken)
 
 
-def _new(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
+def _build_new_user(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
     host = "" if given.host == ANY_HOST else given.host
-    user = with_options(User(name=given.name, host=host, channel=order.within), order)
-    return _with_verifiers(
-        _with_rights(_with_tls_requirement(user, order), order.only_rights), given
+    user = apply_capture_options(User(name=given.name, host=host, channel=order.within), order)
+    return _set_password_verifiers(
+        _set_user_rights(_with_tls_requirement(user, order), order.only_rights), given
     )
 
 
-def _apply_change(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) -> User:
-    changed = copy_of(stored)
+def _apply_change_to_user(
+    stored: User, user: schema.ChangedUser, order: schema.ChangeUsers
+) -> User:
+    changed = copy_protobuf_message(stored)
     if order.action == "password":
-        changed = _with_rights(_with_tls_requirement(changed, order), order.only_rights)
-        changed = with_options(changed, order)
+        changed = _set_user_rights(_with_tls_requirement(changed, order), order.only_rights)
+        changed = apply_capture_options(changed, order)
         if user.discard:
             changed.ClearField("retained")
         # If the stored verifier has the same random salt, an earlier attempt of the same request
         # set it, and the retained password must stay.
         if user.retain and b64encode(stored.sha2_verifier).decode() != user.sha2:
-            changed.retained.CopyFrom(_password_of(stored))
-        return _with_verifiers(changed, user) if user.sha2 else changed
+            changed.retained.CopyFrom(_copy_password_fields(stored))
+        return _set_password_verifiers(changed, user) if user.sha2 else changed
     rights = set(stored.rights)
     rights = rights | set(order.rights) if order.action == "grant" else rights - set(order.rights)
-    return _with_rights(changed, rights)
+    return _set_user_rights(changed, rights)
 
 
-def _with_rights(user: User, rights: Collection[str] | None) -> User:
+def _set_user_rights(user: User, rights: Collection[str] | None) -> User:
     if rights is not None and set(rights) != set(user.rights):
         del user.rights[:]
         user.rights.extend(sorted(rights))
     return user
 
 
-def _password_of(user: User) -> User:
+def _copy_password_fields(user: User) -> User:
     return User(
         name=user.name,
         native_verifier=user.native_verifier,
@@ -170,7 +174,7 @@ def _with_tls_requirement(user: User, order: schema.ChangeUsers) -> User:
     return user
 
 
-def verifiers_of(user: User) -> dict[str, str]:
+def encode_password_verifiers(user: User) -> dict[str, str]:
     """Encode a user's password verifiers as the fields of `schema.ChangedUser`."""
     return {
         "sha2": b64encode(user.sha2_verifier).decode(),
@@ -179,13 +183,13 @@ def verifiers_of(user: User) -> dict[str, str]:
     }
 
 
-def order_of(user: User, *, is_new: bool) -> schema.ChangeUsers:
+def build_change_users_request(user: User, *, is_new: bool) -> schema.ChangeUsers:
     """Build the request that creates this user, or that applies the password and the rights set in
     `user`.
     """
     changed: dict[str, object] = {"name": user.name, "host": user.host or ANY_HOST}
     if user.sha2_verifier:
-        changed |= {**verifiers_of(user), "discard": not is_new}
+        changed |= {**encode_password_verifiers(user), "discard": not is_new}
     order = {
         "action": "create" if is_new else "password",
         "users": [changed],
@@ -195,13 +199,13 @@ def order_of(user: User, *, is_new: bool) -> schema.ChangeUsers:
     return schema.ChangeUsers.model_validate(order)
 
 
-def _with_verifiers(user: User, given: schema.ChangedUser) -> User:
+def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
     try:
         user.sha2_verifier = b64decode(given.sha2, validate=True)
         user.native_verifier = b64decode(given.native, validate=True)
         user.sha2_digest = b64decode(given.sha2_digest, validate=True)
         user.sha2_digest_of = user.sha2_verifier if user.sha2_digest else b""
-        stored_user(user)
+        user_from_stored_record(user)
     except HostError as error:
         raise BadRequestError(str(error)) from None
     except (ValueError, VerifierError):
@@ -209,7 +213,7 @@ def _with_verifiers(user: User, given: schema.ChangedUser) -> User:
     return user
 
 
-def without_users(
+def remove_listener_users(
     servers: Mapping[int, ServerConfig], names: Collection[str]
 ) -> list[ServerConfig]:
     """Remove these users from the listeners that own them, and return the changed configurations.
@@ -222,26 +226,30 @@ def without_users(
                 f"the listener at {server.address} was started with user {server.users[0].name}",
                 hint="start it with another one first: kingbus server start --user",
             )
-    return _with_users(servers, lambda users: [user for user in users if user.name not in names])
+    return _edit_listener_users(
+        servers, lambda users: [user for user in users if user.name not in names]
+    )
 
 
-def with_passwords(
+def set_listener_passwords(
     servers: Mapping[int, ServerConfig], order: schema.ChangeUsers
 ) -> list[ServerConfig]:
     """Set the new passwords in the listeners that own these users, and return the changed
     configurations.
     """
     given = {user.key: user for user in order.users}
-    return _with_users(
+    return _edit_listener_users(
         servers,
         lambda users: [
-            _apply_change(user, given[key_of(user)], order) if key_of(user) in given else user
+            _apply_change_to_user(user, given[get_user_account_key(user)], order)
+            if get_user_account_key(user) in given
+            else user
             for user in users
         ],
     )
 
 
-def _with_users(
+def _edit_listener_users(
     servers: Mapping[int, ServerConfig], change: Callable[[Sequence[User]], Sequence[User]]
 ) -> list[ServerConfig]:
     """Apply `change` to each listener's own users, and return the configurations that have
@@ -249,7 +257,7 @@ def _with_users(
     """
     changed: list[ServerConfig] = []
     for server in servers.values():
-        config = copy_of(server)
+        config = copy_protobuf_message(server)
         del config.users[:]
         config.users.extend(change(server.users))
         if config != server:
@@ -264,7 +272,9 @@ def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
     return {user.name for server in servers.values() for user in server.users}
 
 
-def users_at(cluster: Mapping[str, User], own: Sequence[User], channel: int) -> list[ServerUser]:
+def list_users_for_listener(
+    cluster: Mapping[str, User], own: Sequence[User], channel: int
+) -> list[ServerUser]:
     """List the users that may log in at a node's listener for replicas: first the users with which
     that listener was started (`own`), then the cluster-wide users.
 
@@ -272,7 +282,14 @@ def users_at(cluster: Mapping[str, User], own: Sequence[User], channel: int) -> 
     channel. An own user, which a configuration file may name, is dropped if it would override a
     cluster user that has `--tables` or `--queries-as`.
     """
-    own = [user for user in own if not has_options(cluster.get(key_of(user), user))]
-    keys = {key_of(user) for user in own}
-    bound = (replace(stored_user(user), channel=channel) for user in own)
-    return [*bound, *(stored_user(user) for key, user in cluster.items() if key not in keys)]
+    own = [
+        user
+        for user in own
+        if not has_capture_options(cluster.get(get_user_account_key(user), user))
+    ]
+    keys = {get_user_account_key(user) for user in own}
+    bound = (replace(user_from_stored_record(user), channel=channel) for user in own)
+    return [
+        *bound,
+        *(user_from_stored_record(user) for key, user in cluster.items() if key not in keys),
+    ]

@@ -6,27 +6,27 @@ from typing import Final
 import trio
 
 from kingbus.accounts.roles import Role
-from kingbus.accounts.users import SourceAccount, stored_user
+from kingbus.accounts.users import SourceAccount, user_from_stored_record
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Route
 from kingbus.mysql.errors import MySQLError
 from kingbus.replicas.proxy.source_access import SourceAccess
-from kingbus.servers.wire.driver import ClientTraits
+from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.state.accounts import ANY_HOST
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 5.0
-FRESH_SECONDS: Final = 5.0
+LOGIN_RESULT_CACHE_SECONDS: Final = 5.0
 """How long the result of a test login to the source is cached, so that API callers cannot flood the
 source with logins.
 """
-_ACCESS_DENIED: Final = 1045
+_ER_ACCESS_DENIED: Final = 1045
 
-_Login = tuple[str, SourceAccount]
+_ChannelAndAccount = tuple[str, SourceAccount]
 """One login to test: the name of a replication channel, and an account on that channel's source."""
 
 
-class SourceLogins:
+class SourceLoginChecker:
     """Tests whether the sources accept the users' `--queries-as` accounts.
 
     `state` returns the default channel's state, and `access` returns the source access for a
@@ -41,7 +41,7 @@ class SourceLogins:
         self._state = state
         self._access = access
         self._trying = trio.Lock()
-        self._results: Mapping[_Login, tuple[str, str]] = {}
+        self._results: Mapping[_ChannelAndAccount, tuple[str, str]] = {}
         self._fresh_until = float("-inf")
 
     @Route(
@@ -50,7 +50,7 @@ class SourceLogins:
         role=Role.READ,
         summary="Whether the source accepts the accounts of --queries-as",
         description="The node tries the stored accounts at the stored source. A result stands for "
-        f"{FRESH_SECONDS:g} s.",
+        f"{LOGIN_RESULT_CACHE_SECONDS:g} s.",
     )
     async def source_logins(self) -> list[replies.SourceLoginData]:
         state = self._state()
@@ -58,9 +58,9 @@ class SourceLogins:
         users = [
             (user, (names[user.channel], account))
             for _, user in sorted(state.users.items())
-            if user.channel in names and (account := stored_user(user).queries)
+            if user.channel in names and (account := user_from_stored_record(user).queries)
         ]
-        results = await self._try_logins({login for _, login in users})
+        results = await self._try_source_logins({login for _, login in users})
         return [
             replies.SourceLoginData(
                 name=user.name,
@@ -73,29 +73,36 @@ class SourceLogins:
             for user, login in users
         ]
 
-    async def _try_logins(self, logins: set[_Login]) -> Mapping[_Login, tuple[str, str]]:
+    async def _try_source_logins(
+        self, logins: set[_ChannelAndAccount]
+    ) -> Mapping[_ChannelAndAccount, tuple[str, str]]:
         results = {}
 
-        async def attempt(login: _Login) -> None:
-            results[login] = await self._attempt(*login)
+        async def attempt(login: _ChannelAndAccount) -> None:
+            results[login] = await self._try_source_login(*login)
 
         async with self._trying:
             if trio.current_time() >= self._fresh_until or not logins <= self._results.keys():
                 async with trio.open_nursery() as nursery:
                     for login in logins:
                         nursery.start_soon(attempt, login)
-                self._results, self._fresh_until = results, trio.current_time() + FRESH_SECONDS
+                self._results, self._fresh_until = (
+                    results,
+                    trio.current_time() + LOGIN_RESULT_CACHE_SECONDS,
+                )
             return self._results
 
-    async def _attempt(self, channel: str, account: SourceAccount) -> tuple[str, str]:
+    async def _try_source_login(self, channel: str, account: SourceAccount) -> tuple[str, str]:
         """Try one login to a channel's source, and return the result and its reason."""
         access = self._access(channel)
         if access is None:
             return "unchecked", "this node does not forward statements to the source"
         try:
-            link = await access.open(access.present(), account, ClientTraits(), LOGIN_SECONDS_MAX)
+            link = await access.open(
+                access.present(), account, ClientSessionOptions(), LOGIN_SECONDS_MAX
+            )
         except MySQLError as error:
-            result = "refused" if error.code == _ACCESS_DENIED else "unchecked"
+            result = "refused" if error.code == _ER_ACCESS_DENIED else "unchecked"
             return result, str(error.__cause__ or error.message)
         link.close()
         return "ok", ""

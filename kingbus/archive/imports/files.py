@@ -18,36 +18,44 @@ import zstandard
 
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import ArchiveError
-from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription, decode_previous_gtids
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION, FLAG_IN_USE, HEADER_BYTES, EventHeader
+from kingbus.binlog.header import (
+    FILE_MAGIC,
+    FIRST_EVENT_POSITION,
+    FLAG_IN_USE,
+    HEADER_BYTES,
+    EventHeader,
+)
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
 from kingbus.binlog.mariadb_gtid import Position
-from kingbus.texts import and_more, counted
+from kingbus.texts import and_more_suffix, counted
 
-HEAD_BYTES_MAX: Final = 17 << 20
+FIRST_EVENTS_BYTES_MAX: Final = 17 << 20
 """The limit for the size of a file's first events. The relay accepts no GTID list that needs more
 than one packet.
 """
-WINDOW_BYTES_MAX: Final = 128 << 20
+ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The maximum memory that decompressing a zstd file may use. The zstd program has the same
 limit.
 """
-TEXT_BYTES_MAX: Final = 16 << 20
+TEXT_FILE_BYTES_MAX: Final = 16 << 20
 FLAG_RELAY_LOG: Final = 0x0040
 ENCRYPTED_MAGIC: Final = b"\xfdbin"
 PERCONA_START_ENCRYPTION: Final = 159
-ANOTHER_COPY: Final = "replace it with an intact copy"
+REPLACE_FILE_HINT: Final = "replace it with an intact copy"
 
-_FLAGS_AT: Final = FIRST_POSITION + HEADER_BYTES - 2
+_FIRST_EVENT_FLAGS_OFFSET: Final = FIRST_EVENT_POSITION + HEADER_BYTES - 2
 # This pattern matches the magic number of an ordinary or a skippable zstd frame.
-_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
-_NUMBER: Final = re.compile(r"(?<=(.))\.(\d{6,10})(?![^\W_])")
-_PACKED: Final = re.compile(r"(?i)\.(tar(\.gz|\.zstd?)?|tgz|t?xz|t?bz2|zip|7z|rar|lz4|xbstream)$")
-_COMPANIONS: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".sha256", ".meta"})
+_ZSTD_MAGIC_PATTERN: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
+_FILE_NUMBER_PATTERN: Final = re.compile(r"(?<=(.))\.(\d{6,10})(?![^\W_])")
+_UNSUPPORTED_ARCHIVE_PATTERN: Final = re.compile(
+    r"(?i)\.(tar(\.gz|\.zstd?)?|tgz|t?xz|t?bz2|zip|7z|rar|lz4|xbstream)$"
+)
+_SIDECAR_FILE_SUFFIXES: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".sha256", ".meta"})
 
 
 class ImportRefusedError(ArchiveError):
@@ -88,7 +96,9 @@ class FoundFile:
         """The name that the server gave the file, derived from its name on disk; "" if that name
         has no file number.
         """
-        found = min(_NUMBER.finditer(self.path.name), key=_file_number_rank, default=None)
+        found = min(
+            _FILE_NUMBER_PATTERN.finditer(self.path.name), key=_file_number_rank, default=None
+        )
         return self.path.name[: found.end()] if found else ""
 
     def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
@@ -96,14 +106,16 @@ class FoundFile:
         send them. Raises ImportRefusedError.
         """
         try:
-            for at, chunk in enumerate(_in_equal_chunks(_decompressed(self, size), size)):
-                if not at and len(chunk) > _FLAGS_AT:
-                    chunk[_FLAGS_AT] &= ~FLAG_IN_USE
+            for at, chunk in enumerate(
+                _split_into_equal_chunks(_read_decompressed(self, size), size)
+            ):
+                if not at and len(chunk) > _FIRST_EVENT_FLAGS_OFFSET:
+                    chunk[_FIRST_EVENT_FLAGS_OFFSET] &= ~FLAG_IN_USE
                 yield bytes(chunk)
         except (gzip.BadGzipFile, zlib.error, zstandard.ZstdError) as error:
             raise ImportRefusedError(
                 f"{self.shown} cannot be decompressed: {error}",
-                hint=f"decompress it yourself, or {ANOTHER_COPY}",
+                hint=f"decompress it yourself, or {REPLACE_FILE_HINT}",
             ) from error
         except OSError as error:
             raise ImportRefusedError(
@@ -134,11 +146,11 @@ def _file_number_rank(number: re.Match[str]) -> tuple[bool, bool, bool]:
     return len(digits) >= len("YYYYMMDD"), not before.isalpha(), not digits.startswith("0")
 
 
-def base_of(name: str) -> str:
+def binlog_base_name(name: str) -> str:
     return name.rpartition(".")[0]
 
 
-def number_of(name: str) -> int:
+def binlog_file_number(name: str) -> int:
     return int(name.rpartition(".")[2] or 0)
 
 
@@ -147,13 +159,13 @@ def find_files(directory: Path, *, without: Path | None = None) -> DirectoryCont
     binlog files found.
     """
     found, others, relay_logs = DirectoryContents(), [], 0
-    for path in _paths(directory, without, found.notes):
+    for path in _walk_directory(directory, without, found.notes):
         file = FoundFile(path=path, shown=str(path.relative_to(directory)))
         magic = b""
         try:
-            magic = next(file.chunks(FIRST_POSITION), b"")
+            magic = next(file.chunks(FIRST_EVENT_POSITION), b"")
             if magic in {FILE_MAGIC, ENCRYPTED_MAGIC}:
-                file.head = _read_head(file)
+                file.head = _read_first_events(file)
         except ImportRefusedError as error:
             file.fault = error
         if magic not in {FILE_MAGIC, ENCRYPTED_MAGIC}:
@@ -168,7 +180,7 @@ def find_files(directory: Path, *, without: Path | None = None) -> DirectoryCont
     return found
 
 
-def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[Path]:
+def _walk_directory(directory: Path, without: Path | None, notes: list[str]) -> Iterator[Path]:
     def note(error: OSError) -> None:
         notes.append(f"{error.filename} cannot be read: {error.strerror}")
 
@@ -193,42 +205,44 @@ def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents)
     A file that has the name of a missing binlog file is recorded as that binlog file, with a fault.
     """
     names = {file.name for file in found.files}
-    bases = set(map(base_of, names))
+    bases = set(map(binlog_base_name, names))
     unread, packed = [], []
     for file in others:
-        is_absent = file.name and file.name not in names and file.path.suffix not in _COMPANIONS
-        if is_absent and (not bases or base_of(file.name) in bases):
+        is_absent = (
+            file.name and file.name not in names and file.path.suffix not in _SIDECAR_FILE_SUFFIXES
+        )
+        if is_absent and (not bases or binlog_base_name(file.name) in bases):
             file.fault = file.fault or ImportRefusedError(
                 f"{file.shown} is empty, or not a binlog file in plain, gzip or zstd form",
-                hint=f"unpack it, or {ANOTHER_COPY}",
+                hint=f"unpack it, or {REPLACE_FILE_HINT}",
             )
             found.files.append(file)
         elif file.fault is not None:
             unread.append(file.fault)
-        elif _PACKED.search(file.path.name):
+        elif _UNSUPPORTED_ARCHIVE_PATTERN.search(file.path.name):
             packed.append(file.shown)
         elif file.path.suffix == ".index":
             found.indexed.update(
-                re.findall(r"([^/\\\n]+\.\d{6,10})\r?$", _text(file), re.MULTILINE)
+                re.findall(r"([^/\\\n]+\.\d{6,10})\r?$", _read_text_file(file), re.MULTILINE)
             )
         elif file.path.name == "auto.cnf":
-            for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _text(file)):
+            for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _read_text_file(file)):
                 found.uuids[file.path.parent] = uuid
     if packed:
-        more = and_more(len(packed) - 1)
+        more = and_more_suffix(len(packed) - 1)
         found.notes.append(f"did not look into {packed[0]}{more}: unpack any binlog files in there")
     if unread:
         more = f" (and {len(unread) - 1} more)" if len(unread) > 1 else ""
         found.notes.append(f"left out: {unread[0]}{more}")
 
 
-def _text(file: FoundFile) -> str:
+def _read_text_file(file: FoundFile) -> str:
     with suppress(OSError), file.path.open("rb") as opened:
-        return opened.read(TEXT_BYTES_MAX).decode(errors="replace")
+        return opened.read(TEXT_FILE_BYTES_MAX).decode(errors="replace")
     return ""
 
 
-def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
+def _read_decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
     """Yield the content of a plain, gzip or zstd file, in chunks of up to `size` bytes.
 
     A truncated compressed stream yields the bytes up to the truncation, just as a truncated plain
@@ -243,15 +257,15 @@ def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
                     yield from iter(lambda: unzipped.read1(size), b"")
                 except EOFError:
                     file.is_truncated = True
-        elif _ZSTD.fullmatch(magic):
-            zstd = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
+        elif _ZSTD_MAGIC_PATTERN.fullmatch(magic):
+            zstd = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_BYTES_MAX)
             with zstd.stream_reader(opened, read_across_frames=True) as reader:
                 yield from iter(lambda: reader.read(size), b"")
         else:
             yield from iter(lambda: opened.read(size), b"")
 
 
-def _in_equal_chunks(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
+def _split_into_equal_chunks(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
     held = bytearray()
     for part in parts:
         held += part
@@ -262,12 +276,15 @@ def _in_equal_chunks(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
         yield held
 
 
-def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
+def compare_stream_lengths(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
     """Compare the lengths of two byte streams; None unless one is a prefix of the other.
 
     The result is positive if `one` is longer, negative if `other` is, and 0 if they are equal.
     """
-    ones, others = _in_equal_chunks(one, CHUNK_BYTES), _in_equal_chunks(other, CHUNK_BYTES)
+    ones, others = (
+        _split_into_equal_chunks(one, CHUNK_BYTES),
+        _split_into_equal_chunks(other, CHUNK_BYTES),
+    )
     while True:
         left, right = next(ones, bytearray()), next(others, bytearray())
         if not (left.startswith(right) or right.startswith(left)):
@@ -276,11 +293,11 @@ def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
             return len(left) - len(right)
 
 
-def _read_head(file: FoundFile) -> FileHead:
+def _read_first_events(file: FoundFile) -> FileHead:
     chunks, data = file.chunks(4096), bytearray()
 
     def part(at: int, size: int) -> bytes:
-        while len(data) < min(at + size, HEAD_BYTES_MAX) and (more := next(chunks, b"")):
+        while len(data) < min(at + size, FIRST_EVENTS_BYTES_MAX) and (more := next(chunks, b"")):
             data.extend(more)
         return bytes(data[at : at + size])
 
@@ -289,7 +306,9 @@ def _read_head(file: FoundFile) -> FileHead:
             header = EventHeader.decode(begin)
             if len(event := part(at, header.size)) == header.size:
                 return header, event
-        raise ImportRefusedError(f"{file.shown} is cut off in its first events", hint=ANOTHER_COPY)
+        raise ImportRefusedError(
+            f"{file.shown} is cut off in its first events", hint=REPLACE_FILE_HINT
+        )
 
     def type_at(at: int) -> int | None:
         """Return the type of the event at this offset; None if there is no valid unencrypted
@@ -300,19 +319,19 @@ def _read_head(file: FoundFile) -> FileHead:
         header = EventHeader.decode(begin)
         return header.type if header.log_pos == at + header.size else None
 
-    if part(0, FIRST_POSITION) == ENCRYPTED_MAGIC:
+    if part(0, FIRST_EVENT_POSITION) == ENCRYPTED_MAGIC:
         raise _encrypted_file_error(file, "mysqlbinlog")
     try:
-        header, event = event_at(FIRST_POSITION)
+        header, event = event_at(FIRST_EVENT_POSITION)
         description = FormatDescription.decode(event)
         crc_bytes = description.crc_bytes
-        if crc_bytes and not is_intact(event):
+        if crc_bytes and not has_valid_crc(event):
             raise MalformedEventError("the checksum of its first event is wrong")
         if not header.log_pos and not header.flags & FLAG_RELAY_LOG:
             raise ImportRefusedError(
                 f"{file.shown} lacks its beginning", hint="fetch it again without --start-position"
             )
-        at = FIRST_POSITION + header.size
+        at = FIRST_EVENT_POSITION + header.size
         if (kind := type_at(at)) in {EventType.START_ENCRYPTION, PERCONA_START_ENCRYPTION}:
             at += event_at(at)[0].size
             # Refuse the file only if the next event is unreadable, because a decrypted copy from
@@ -327,7 +346,9 @@ def _read_head(file: FoundFile) -> FileHead:
             listed = decode_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
             position = position_in_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
     except MalformedEventError as error:
-        raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
+        raise ImportRefusedError(
+            f"{file.shown} is damaged: {error}", hint=REPLACE_FILE_HINT
+        ) from error
     return FileHead(header=header, description=description, listed=listed, position=position)
 
 

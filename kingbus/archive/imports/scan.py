@@ -10,20 +10,20 @@ from dataclasses import dataclass, field
 
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedError
-from kingbus.archive.file_stream import FilePackets, stream_of_file
-from kingbus.archive.imports.files import ANOTHER_COPY, FileHead, FoundFile, ImportRefusedError
+from kingbus.archive.file_stream import FilePackets, create_ingest_stream
+from kingbus.archive.imports.files import REPLACE_FILE_HINT, FileHead, FoundFile, ImportRefusedError
 from kingbus.binlog.errors import MalformedEventError, SourceError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Rotate
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
 from kingbus.binlog.ingest import IngestedBatch
-from kingbus.binlog.mariadb_order import fallen_of
-from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.binlog.mariadb_order import format_out_of_order_domains
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.crc import crc32
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents, contents_of
+from kingbus.relay.contents import Contents, summarize_batch_contents
 from kingbus.relay.served_batch import ServedBatch
 
 
@@ -84,25 +84,30 @@ def scan_file(file: FoundFile) -> Scan:
         raise file.fault
     try:
         try:
-            return _scan(file, gtid_mode=True)
+            return _scan_in_gtid_mode(file, gtid_mode=True)
         except SourceError:
             # A file does not state whether all its transactions have GTIDs. Assuming that they do
             # is much faster, so the slower mode is only the fallback.
-            return _scan(file, gtid_mode=False)
+            return _scan_in_gtid_mode(file, gtid_mode=False)
     except (SourceError, DamagedError, MalformedEventError) as error:
-        raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
+        raise ImportRefusedError(
+            f"{file.shown} is damaged: {error}", hint=REPLACE_FILE_HINT
+        ) from error
 
 
-def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
+def _scan_in_gtid_mode(file: FoundFile, *, gtid_mode: bool) -> Scan:
     head = file.head
     assert head is not None
     # Use a placeholder name, because the real name is derived later from ROTATE events.
     row = FileRow(name="the file")
     row.start.checksum_algorithm = head.description.checksum
     if head.position is not None:
-        row.fallen = fallen_of(head.listed, head.position)
+        row.fallen = format_out_of_order_domains(head.listed, head.position)
     scan, executed = Scan(file=file, head=head, row=row), head.listed.copy()
-    packets, stream = FilePackets(row, "it"), stream_of_file(row, executed, gtid_mode=gtid_mode)
+    packets, stream = (
+        FilePackets(row, "it"),
+        create_ingest_stream(row, executed, gtid_mode=gtid_mode),
+    )
 
     def take(*, idle: bool) -> None:
         # Read until nothing is left, because the stream raises a parse error only after it has
@@ -119,11 +124,13 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         take(idle=False)
     # Only MySQL 5.6 can write a binlog file with a single event, which needs a final ROTATE packet
     # to be parsed.
-    if version_of(head.description.server_version).series == (5, 6):
+    if parse_server_version(head.description.server_version).series == (5, 6):
         stream.receive(packets.ending())
     take(idle=True)
     if not scan.size:
-        raise ImportRefusedError(f"{file.shown} ends within its first events", hint=ANOTHER_COPY)
+        raise ImportRefusedError(
+            f"{file.shown} ends within its first events", hint=REPLACE_FILE_HINT
+        )
     scan.gtids = executed.subtract(head.listed)
     return scan
 
@@ -136,14 +143,16 @@ def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
     if meta.HasField("file_start"):
         row.start.CopyFrom(meta.file_start)
     served = ServedBatch.of(b"", meta, memoryview(batch.packets))
-    contents = contents_of(served, served.count, has_checksums=bool(row.start.checksum_algorithm))
+    contents = summarize_batch_contents(
+        served, served.count, has_checksums=bool(row.start.checksum_algorithm)
+    )
     scan.contents = scan.contents.union(contents)
     if meta.gtid_runs:
         first, last = meta.gtid_runs[0], meta.gtid_runs[-1]
         scan.has_anonymous |= not all(run.uuid for run in meta.gtid_runs)
         if first.uuid and not scan.first_gtid:
             scan.first_gtid.add(first.uuid, first.tag, first.first, first.first)
-        begin = _from_packet(batch, int.from_bytes(meta.transaction_packets[-4:], "little"))
+        begin = _events_from_packet(batch, int.from_bytes(meta.transaction_packets[-4:], "little"))
         if last.uuid and EventHeader.decode(begin).server_id == scan.head.header.server_id:
             scan.own_uuids[last.uuid] += last.last - last.first + 1
     if not meta.visible_packets:
@@ -152,7 +161,7 @@ def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
     row.first_time = row.first_time or meta.first_time
     row.last_time = meta.last_time or row.last_time
     scan.has_end, scan.following = False, ""
-    event = _from_packet(batch, meta.visible_packets - 1)
+    event = _events_from_packet(batch, meta.visible_packets - 1)
     if meta.last_transaction.end_position != meta.visible_position and len(event) >= HEADER_BYTES:
         header = EventHeader.decode(event)
         scan.has_end = header.type in {EventType.ROTATE, EventType.STOP}
@@ -161,6 +170,6 @@ def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
             scan.following = Rotate.decode(event[: header.size], crc_bytes=crc_bytes).file_name
 
 
-def _from_packet(batch: IngestedBatch, packet: int) -> memoryview:
+def _events_from_packet(batch: IngestedBatch, packet: int) -> memoryview:
     offset = int.from_bytes(batch.meta.packet_offsets[4 * packet : 4 * packet + 4], "little")
-    return memoryview(batch.packets)[offset + EVENT_AT :]
+    return memoryview(batch.packets)[offset + PACKET_EVENT_OFFSET :]

@@ -12,31 +12,31 @@ from itertools import pairwise
 from typing import Final
 
 from kingbus.archive.imports.files import (
-    ANOTHER_COPY,
+    REPLACE_FILE_HINT,
     DirectoryContents,
     FileHead,
     FoundFile,
     ImportRefusedError,
-    base_of,
-    longer_by,
-    number_of,
+    binlog_base_name,
+    binlog_file_number,
+    compare_stream_lengths,
 )
 from kingbus.archive.imports.scan import Scan, scan_file
 from kingbus.archive.origin import numbered
-from kingbus.archive.verify import SHOWN_SETS_MAX
+from kingbus.archive.verify import SHOWN_GTID_CHARACTERS_MAX
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
-from kingbus.binlog.mariadb_gtid import split_key
-from kingbus.binlog.mariadb_order import server_ends
-from kingbus.mysql.versions import flavor_of
-from kingbus.texts import and_more, shell_word
+from kingbus.binlog.header import FIRST_EVENT_POSITION
+from kingbus.binlog.mariadb_gtid import split_domain_server_key
+from kingbus.binlog.mariadb_order import last_sequence_by_server
+from kingbus.mysql.versions import server_flavor_of
+from kingbus.texts import and_more_suffix, quote_shell_word
 
 ROTATION_SECONDS_MAX: Final = 3600
 """The longest accepted time between the end of a file and the start of the next.
 
 It is generous because a ROTATE may carry the start time of the statement before it.
 """
-_NAME: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
+_BINLOG_NAME_PATTERN: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
 """The accepted file names. They are restricted because they become part of object keys."""
 _SEPARATE_SERVERS_HINT: Final = "put each server's files into a directory of their own"
 
@@ -52,7 +52,7 @@ class Selection:
     accepts_time_jump: bool = False
 
 
-def chosen_files(found: DirectoryContents, selection: Selection) -> list[FoundFile]:
+def select_files_to_import(found: DirectoryContents, selection: Selection) -> list[FoundFile]:
     """Return the files to import, oldest first and without duplicates. Blocks, and raises
     ImportRefusedError.
     """
@@ -60,11 +60,11 @@ def chosen_files(found: DirectoryContents, selection: Selection) -> list[FoundFi
     files = [it for it in found.files if not (ids and it.head) or it.head.header.server_id in ids]
     if not files:
         raise ImportRefusedError(f"no file has the server id {', '.join(map(str, ids))}")
-    is_one_name = len({base_of(file.name) for file in files}) == 1
+    is_one_name = len({binlog_base_name(file.name) for file in files}) == 1
     if all(file.name for file in files) and (is_one_name or any(file.fault for file in files)):
-        files.sort(key=lambda file: number_of(file.name))
+        files.sort(key=lambda file: binlog_file_number(file.name))
     else:
-        files.sort(key=lambda file: (_age(file.head), number_of(file.name)))
+        files.sort(key=lambda file: (_file_age_sort_key(file.head), binlog_file_number(file.name)))
     begin = _indexes_of_file(files, selection.first)[0] if selection.first else 0
     end = _indexes_of_file(files, selection.last)[-1] + 1 if selection.last else len(files)
     if begin >= end:
@@ -78,13 +78,13 @@ def chosen_files(found: DirectoryContents, selection: Selection) -> list[FoundFi
             f"the files come from {len(servers)} servers: {named}",
             hint=f"choose one with {options}; give them all if one server has changed its id",
         )
-    files = _without_copies(files, found.notes)
-    if len(files) > 1 and _has_just_begun(files[-1], files[-2]):
+    files = _drop_duplicate_files(files, found.notes)
+    if len(files) > 1 and _has_only_first_event(files[-1], files[-2]):
         found.notes.append(f"left out {files.pop().shown}, which has only its first event")
     return files
 
 
-def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
+def _has_only_first_event(file: FoundFile, before: FoundFile) -> bool:
     """Return whether `file` follows `before` and contains only its first event.
 
     Without GTIDs, a new binlog file of MySQL 5.6 has one event, and a relay waits for the second
@@ -92,11 +92,11 @@ def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
     """
     if file.head is None or file.name != numbered(before.name, 1):
         return False
-    size = FIRST_POSITION + file.head.header.size
+    size = FIRST_EVENT_POSITION + file.head.header.size
     return len(next(file.chunks(size + 1), b"")) == size
 
 
-def _age(head: FileHead | None) -> tuple[bool, int, int]:
+def _file_age_sort_key(head: FileHead | None) -> tuple[bool, int, int]:
     return (False, head.listed.count(), head.header.timestamp) if head else (True, 0, 0)
 
 
@@ -107,26 +107,26 @@ def _indexes_of_file(files: Sequence[FoundFile], name: str) -> list[int]:
     return places
 
 
-def _without_copies(files: Sequence[FoundFile], notes: list[str]) -> list[FoundFile]:
+def _drop_duplicate_files(files: Sequence[FoundFile], notes: list[str]) -> list[FoundFile]:
     """Drop duplicate files, keeping the longest copy of each, and say so in `notes`."""
     alike: dict[object, list[FoundFile]] = defaultdict(list)
     copies = set()
     for file in (each for each in files if each.head):
-        kept = alike[_age(file.head), number_of(file.name)]
+        kept = alike[_file_age_sort_key(file.head), binlog_file_number(file.name)]
         for at, other in enumerate(kept):
-            if (more := longer_by(file.chunks(), other.chunks())) is not None:
+            if (more := compare_stream_lengths(file.chunks(), other.chunks())) is not None:
                 kept[at], copy = (file, other) if more > 0 else (other, file)
                 copies.add(copy.shown)
                 break
         else:
             kept.append(file)
     if copies:
-        more_copies = and_more(len(copies) - 1)
+        more_copies = and_more_suffix(len(copies) - 1)
         notes.append(f"left out copies of other files: {min(copies)}{more_copies}")
     return [file for file in files if file.shown not in copies]
 
 
-def checked_sequence(
+def scan_and_verify_sequence(
     files: Sequence[FoundFile], selection: Selection, begin: Callable[[str], None]
 ) -> list[Scan]:
     """Read all files, determine their names on the server, and verify that they have no gaps.
@@ -148,7 +148,14 @@ def checked_sequence(
     if not all(file.name for file in files):
         # Sort again with the scan results, because files without transactions may have begun in the
         # same second.
-        scans.sort(key=lambda it: (_age(it.head), bool(it.gtids), not it.following, it.following))
+        scans.sort(
+            key=lambda it: (
+                _file_age_sort_key(it.head),
+                bool(it.gtids),
+                not it.following,
+                it.following,
+            )
+        )
     _assign_server_names(scans)
     files = [scan.file for scan in scans]
     names: dict[str, Scan] = {}
@@ -160,7 +167,7 @@ def checked_sequence(
                 hint=_SEPARATE_SERVERS_HINT,
             )
     for at in range(len(scans) - 1, 0, -1):
-        if broken := _break_between(scans[at - 1], scans[at], selection):
+        if broken := _find_gap_between(scans[at - 1], scans[at], selection):
             broken.hint = _hint_with_alternatives(broken.hint, files[:at], files[at:])
             raise broken
     last = scans[-1]
@@ -178,9 +185,9 @@ def _hint_with_alternatives(
 ) -> str:
     ways = [mend]
     if after:
-        ways.append(f"--first-file {shell_word(after[0].shown)} imports what comes after")
+        ways.append(f"--first-file {quote_shell_word(after[0].shown)} imports what comes after")
     if before:
-        ways.append(f"--last-file {shell_word(before[-1].shown)} imports what comes before")
+        ways.append(f"--last-file {quote_shell_word(before[-1].shown)} imports what comes before")
     return "; ".join(ways)
 
 
@@ -190,22 +197,24 @@ def _assign_server_names(scans: Sequence[Scan]) -> None:
     Backup tools rename files, so the names in ROTATE events take precedence over the names on disk.
     """
     names = [numbered(scan.following, -1) for scan in scans]
-    bases = sorted({base_of(name) for name in names if name}, key=len, reverse=True)
+    bases = sorted({binlog_base_name(name) for name in names if name}, key=len, reverse=True)
     for at, scan in enumerate(scans):
         stored = scan.file.name
-        base = next((each for each in bases if base_of(stored).endswith(each)), "")
+        base = next((each for each in bases if binlog_base_name(stored).endswith(each)), "")
         if base and not names[at]:
-            names[at] = stored[len(base_of(stored)) - len(base) :]
+            names[at] = stored[len(binlog_base_name(stored)) - len(base) :]
         elif not names[at] and at and scans[at - 1].following:
             expected = scans[at - 1].following
-            is_other = stored and number_of(stored) != number_of(names[at - 1]) + 1
+            is_other = (
+                stored and binlog_file_number(stored) != binlog_file_number(names[at - 1]) + 1
+            )
             names[at] = stored if is_other else expected
         elif not names[at]:
             names[at] = stored or (numbered(names[at - 1], 1) if at else "")
     for at in range(len(scans) - 2, -1, -1):
         names[at] = names[at] or numbered(names[at + 1], -1)
     for scan, name in zip(scans, names, strict=True):
-        if not (_NAME.fullmatch(name) and name.isprintable()):
+        if not (_BINLOG_NAME_PATTERN.fullmatch(name) and name.isprintable()):
             raise ImportRefusedError(
                 f"nothing shows what the server called {scan.file.shown}",
                 hint="rename the file to its name on the server, such as binlog.000001",
@@ -219,17 +228,17 @@ def differences(executed: GtidSet, head: FileHead) -> tuple[GtidSet, GtidSet]:
     """
     if head.position is not None:
         # MariaDB lists only the last sequence number of each server, and omits deleted domains.
-        ends, executed = server_ends(executed), GtidSet()
+        ends, executed = last_sequence_by_server(executed), GtidSet()
         for key, end in ends.items():
-            if split_key(key)[0] in head.position.last:
+            if split_domain_server_key(key)[0] in head.position.last:
                 executed.add(key, "", 1, end)
     return head.listed.subtract(executed), executed.subtract(head.listed)
 
 
-def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRefusedError | None:
+def _find_gap_between(before: Scan, after: Scan, selection: Selection) -> ImportRefusedError | None:
     both = f"{before.file.shown} and {after.file.shown}"
     missing, unknown = differences(before.head.listed.union(before.gtids), after.head)
-    flavors = {flavor_of(each.head.description.server_version) for each in (before, after)}
+    flavors = {server_flavor_of(each.head.description.server_version) for each in (before, after)}
     if unknown or len(flavors) > 1:
         return ImportRefusedError(
             f"{both} come from two servers, or the binary log was reset between them"
@@ -240,7 +249,7 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
     is_proven = not before.has_anonymous and bool(after.head.listed)
     is_restart = bool(after.head.description.created)
     expected = numbered(before.row.name, 1)
-    is_renamed = base_of(expected) != base_of(after.row.name)
+    is_renamed = binlog_base_name(expected) != binlog_base_name(after.row.name)
     if after.row.name != expected and not (is_renamed and is_proven and not before.following):
         last = numbered(after.row.name, -1)
         what = f"{expected} is" if is_renamed or last == expected else f"{expected} to {last} are"
@@ -252,7 +261,7 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
         return ImportRefusedError(
             f"there is a gap between {both}: the first is cut off at position "
             f"{before.bytes_read}, and its end is missing{lost}",
-            hint=ANOTHER_COPY,
+            hint=REPLACE_FILE_HINT,
         )
     if missing:
         return ImportRefusedError(
@@ -262,10 +271,10 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
         )
     if before.rest and not (is_proven or selection.accepts_cut_off):
         return _truncated_file_error(before)
-    return None if is_proven or selection.accepts_time_jump else _time_jump(before, after)
+    return None if is_proven or selection.accepts_time_jump else _find_time_jump(before, after)
 
 
-def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
+def _find_time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
     """Return an error if the timestamps of two consecutive files do not fit together, and otherwise
     None.
 
@@ -297,10 +306,12 @@ def _truncated_file_error(scan: Scan) -> ImportRefusedError:
 
 def _abbreviate_gtids(gtids: GtidSet) -> str:
     text = str(gtids)
-    return text if len(text) <= SHOWN_SETS_MAX else f"{text[:SHOWN_SETS_MAX]}..."
+    return (
+        text if len(text) <= SHOWN_GTID_CHARACTERS_MAX else f"{text[:SHOWN_GTID_CHARACTERS_MAX]}..."
+    )
 
 
-def remarks(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
+def describe_import_caveats(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
     """Yield notes for the operator about an accepted sequence, such as files that were not closed
     or have no checksums.
     """
@@ -322,5 +333,5 @@ def remarks(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
     if (later := numbered(last.row.name, 1)) in indexed:
         yield f"the server's index goes on with {later}, which is not imported"
     if unchecked := [scan for scan in scans if not scan.row.start.checksum_algorithm]:
-        more = and_more(len(unchecked) - 1)
+        more = and_more_suffix(len(unchecked) - 1)
         yield f"no checksums in {unchecked[0].file.shown}{more}: only the structure was checked"

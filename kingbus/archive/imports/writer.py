@@ -17,29 +17,35 @@ from uuid import UUID
 import trio
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_lists import list_keys
+from kingbus.archive.backup_lists import find_backup_list_keys
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.file_notes import notes_text
+from kingbus.archive.file_notes import encode_search_notes
 from kingbus.archive.file_upload import FileUpload
-from kingbus.archive.imports.files import ImportRefusedError, longer_by
+from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
 from kingbus.archive.imports.scan import Scan
 from kingbus.archive.imports.sequence import differences
 from kingbus.archive.origin import Origin, numbered, pack_name_runs
-from kingbus.archive.pieces import OBJECT_BYTES_MAX, PART, Piece, Pieces, unwrap
+from kingbus.archive.pieces import (
+    MID_TRANSACTION_LEVEL,
+    PIECE_OBJECT_BYTES_MAX,
+    Piece,
+    Pieces,
+    decode_piece_object,
+)
 from kingbus.archive.store import Store
-from kingbus.archive.verify import faults_of
+from kingbus.archive.verify import find_catalogue_faults
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.mysql.versions import flavor_of
+from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import GTID, POSITION
-from kingbus.state.by_position import BY_POSITION, inherited_settings
-from kingbus.state.identity import identity_of
-from kingbus.texts import shell_word
+from kingbus.servers.server_info import GTID, POSITION_MODE
+from kingbus.state.by_position import GTIDS_BY_POSITION_KEY, inherited_settings
+from kingbus.state.identity import derive_server_identity
+from kingbus.texts import quote_shell_word
 from kingbus.threads import Threads
 
-EPOCH: Final = 1
+IMPORTED_FILES_EPOCH: Final = 1
 OTHER_ARCHIVE_HINT: Final = "name an empty directory or S3 prefix with --to"
 
 
@@ -64,12 +70,12 @@ class ImportWriter:
         self._compression = compression
         catalogue = Catalogue(store)
         catalogue.take(catalogue.load())
-        for fault in faults_of(catalogue):
-            raise self._refusal(f"is damaged: {fault.file}: {fault.problem}")
+        for fault in find_catalogue_faults(catalogue):
+            raise self._build_refusal_error(f"is damaged: {fault.file}: {fault.problem}")
         self._held = catalogue.files()
         self._named = {file.row.served_name: file for file in self._held}
 
-    def _refusal(self, why: str, hint: str = OTHER_ARCHIVE_HINT) -> ImportRefusedError:
+    def _build_refusal_error(self, why: str, hint: str = OTHER_ARCHIVE_HINT) -> ImportRefusedError:
         return ImportRefusedError(f"the archive {self._store.shown} {why}", hint=hint)
 
     def write(
@@ -81,7 +87,7 @@ class ImportWriter:
         but that no binlog file lists.
         """
         ordinal, executed, origin = self._start(scans, purged)
-        source = _source(
+        source = _infer_source_server(
             scans, executed, uuid, self._held[-1].origin.source if self._held else None
         )
         origin, added = replace(origin, source=source), 0
@@ -91,17 +97,19 @@ class ImportWriter:
             # Use the file's sequence number as its Raft log index, because imported files have
             # none. A restored log begins after the highest index, so any rising numbers will do.
             row.ordinal = row.first_index = row.last_index = at
-            row.epoch, row.previous_gtids = EPOCH, executed.encode()
+            row.epoch, row.previous_gtids = IMPORTED_FILES_EPOCH, executed.encode()
             held = self._named.get(row.name)
             if held is None or not self._is_fully_archived(held, scan):
                 if not added:
                     self._check_may_add(scan, held)
                 pieces = (held.pieces if held else None) or Pieces(at, row.name)
                 file = ArchivedFile.in_pieces(row, pieces, executed, after, origin=origin)
-                (self._write_whole if row.closed else self._write_pieces)(scan, file, pieces)
+                (self._write_whole_file if row.closed else self._write_pieces)(scan, file, pieces)
                 added += 1
             executed = after
-            origin = replace(origin, names=pack_name_runs([(row.name, EPOCH)], origin.names))
+            origin = replace(
+                origin, names=pack_name_runs([(row.name, IMPORTED_FILES_EPOCH)], origin.names)
+            )
         return ImportResult(executed=executed, source=source, added=added)
 
     def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
@@ -110,20 +118,21 @@ class ImportWriter:
 
         Raises ImportRefusedError if the files do not continue the existing archive.
         """
-        first, purged = scans[0], _never_logged(scans[-1], purged)
+        first, purged = scans[0], _find_unlogged_gtids(scans[-1], purged)
         if not self._held:
             return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
         last = self._held[-1]
         if not last.after.contains(purged):
-            raise self._refusal("was begun without this --gtid-purged")
+            raise self._build_refusal_error("was begun without this --gtid-purged")
         if (same := self._named.get(first.row.name)) is not None:
             return same.row.ordinal, same.before, same.origin
         for scan in scans:
             if (same := self._named.get(scan.row.name)) is not None:
                 self._is_fully_archived(same, scan)
-                raise self._refusal(
+                raise self._build_refusal_error(
                     f"begins with {scan.row.name}, and older files cannot be put before it",
-                    f"{OTHER_ARCHIVE_HINT}, or add --first-file {shell_word(scan.file.shown)}",
+                    f"{OTHER_ARCHIVE_HINT}, or add --first-file "
+                    f"{quote_shell_word(scan.file.shown)}",
                 )
         missing, unknown = differences(last.after, first.head)
         source = last.origin.source
@@ -137,7 +146,7 @@ class ImportWriter:
             or numbered(last.row.name, 1) != first.row.name
             or (source is not None and source.source_id != first.head.header.server_id)
         ):
-            raise self._refusal(
+            raise self._build_refusal_error(
                 f"ends with {last.row.served_name}, which {first.file.shown} does not continue",
                 f"add that server's files from {last.row.name} on, or {OTHER_ARCHIVE_HINT}",
             )
@@ -156,9 +165,11 @@ class ImportWriter:
             if digest.hexdigest() == held.sha256:
                 return True
         there = (held.chunk(self._store, number) for number in range(len(held.chunks)))
-        more = longer_by(scan.chunks(), there)
+        more = compare_stream_lengths(scan.chunks(), there)
         if more is None or (more > 0 and held.row.closed) or (more < 0 and scan.row.closed):
-            raise self._refusal(f"has another file named {scan.row.name} than {scan.file.shown}")
+            raise self._build_refusal_error(
+                f"has another file named {scan.row.name} than {scan.file.shown}"
+            )
         return more <= 0 and (held.row.closed or not scan.row.closed)
 
     def _check_may_add(self, scan: Scan, held: ArchivedFile | None) -> None:
@@ -168,12 +179,16 @@ class ImportWriter:
         its files by its own log.
         """
         sources = (file.origin.source for file in self._held)
-        if list_keys(self._store) or any(it is None or it.source_address for it in sources):
-            raise self._refusal(f"belongs to a cluster, so {scan.file.shown} cannot be added")
+        if find_backup_list_keys(self._store) or any(
+            it is None or it.source_address for it in sources
+        ):
+            raise self._build_refusal_error(
+                f"belongs to a cluster, so {scan.file.shown} cannot be added"
+            )
         if held is None and self._held and scan.row.ordinal <= self._held[-1].row.ordinal:
-            raise self._refusal(f"has another file in the place of {scan.file.shown}")
+            raise self._build_refusal_error(f"has another file in the place of {scan.file.shown}")
 
-    def _write_whole(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
+    def _write_whole_file(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
         chunks = scan.chunks()
 
         async def read(_size: int) -> bytes:
@@ -186,7 +201,7 @@ class ImportWriter:
 
         entry = trio.run(upload)
         assert entry is not None
-        data = replace(entry, origin=file.origin, notes=notes_text(scan.contents)).encode()
+        data = replace(entry, origin=file.origin, notes=encode_search_notes(scan.contents)).encode()
         self._put(entry.entry_key, data, lambda found: found == data)
         # Ignore failures to delete the file's earlier partial uploads, because deleting may be
         # forbidden and they do no harm.
@@ -199,24 +214,24 @@ class ImportWriter:
         for chunk in scan.chunks():
             end += len(chunk)
             if end > start:
-                piece = Piece(start, end, 0 if end == scan.size else PART)
+                piece = Piece(start, end, 0 if end == scan.size else MID_TRANSACTION_LEVEL)
                 self._put_piece(file, pieces.key(piece), piece, chunk[start - end :])
                 start = end
 
     def _put_piece(self, file: ArchivedFile, key: str, piece: Piece, data: bytes) -> None:
         encoded = file.encode_piece(piece, data, self._compression)
-        self._put(key, encoded, lambda found: unwrap(found, key) == data)
+        self._put(key, encoded, lambda found: decode_piece_object(found, key) == data)
 
     def _put(self, key: str, data: bytes, is_same: Callable[[bytes], bool]) -> None:
         try:
             self._store.put(key, data)
         except ConflictError:
             # An interrupted import already wrote the object, or the store's reply was lost.
-            if not is_same(self._store.get(key, 0, OBJECT_BYTES_MAX)):
+            if not is_same(self._store.get(key, 0, PIECE_OBJECT_BYTES_MAX)):
                 raise
 
 
-def _never_logged(last: Scan, purged: GtidSet) -> GtidSet:
+def _find_unlogged_gtids(last: Scan, purged: GtidSet) -> GtidSet:
     """Return the GTIDs of `purged` that no binlog file lists or contains.
 
     Raises ImportRefusedError if `purged` reaches beyond the files, as a server's current
@@ -234,7 +249,7 @@ def _never_logged(last: Scan, purged: GtidSet) -> GtidSet:
     return rest
 
 
-def _source(
+def _infer_source_server(
     scans: Sequence[Scan], before: GtidSet, uuid: str, known: ReceiverSession | None
 ) -> ReceiverSession:
     """Describe the source server from its binlog files. `known` is the description from an earlier
@@ -246,23 +261,23 @@ def _source(
     head = scans[-1].head
     version, server_id = head.description.server_version, head.header.server_id
     own = next((scan.own_uuids for scan in reversed(scans) if scan.own_uuids), None)
-    if flavor_of(version) == MARIADB:
-        uuid = identity_of("", server_id)
+    if server_flavor_of(version) == MARIADB:
+        uuid = derive_server_identity("", server_id)
     elif not uuid and own:
         uuid = str(UUID(bytes=own.most_common(1)[0][0]))
     mode, variables = known.mode if known else GTID, inherited_settings(known)
     executed = before.copy()
     for scan in scans:
         if scan.has_anonymous:
-            mode, variables = POSITION, {}
-        elif scan.gtids and mode == POSITION:
-            mode, variables = GTID, {BY_POSITION: str(executed.union(scan.first_gtid))}
+            mode, variables = POSITION_MODE, {}
+        elif scan.gtids and mode == POSITION_MODE:
+            mode, variables = GTID, {GTIDS_BY_POSITION_KEY: str(executed.union(scan.first_gtid))}
         executed.update(scan.gtids)
     return ReceiverSession(
         source_uuid=uuid or (known.source_uuid if known else ""),
         source_id=server_id,
         source_version=version,
-        flavor=flavor_of(version),
+        flavor=server_flavor_of(version),
         mode=mode,
         gtid_mode="ON" if mode == GTID else "OFF",
         variables=variables,

@@ -18,7 +18,7 @@ archive_group = typer.Typer(
     name="archive", help="The archive of closed binlog files.", no_args_is_help=True
 )
 
-_COLUMNS = {
+_ARCHIVE_FILE_COLUMNS = {
     "name": "FILE",
     "size": "SIZE",
     "epoch": "EPOCH",
@@ -51,21 +51,21 @@ def list_files(
     """List the files in the archive. Exits with 1 if some cannot be read."""
     with client(admin, token_file) as api:
         archive, files = api.get_archive(), api.get_archive_files()
-    show_json(files) if as_json else show_table(files, _COLUMNS)
+    show_json(files) if as_json else show_table(files, _ARCHIVE_FILE_COLUMNS)
     if archive is not None and (reason := archive.get("unreadable")):
         raise KingbusError(f"this node cannot read the whole archive: {reason}")
 
 
-_Source = Annotated[
+_FromArchiveOption = Annotated[
     str | None,
     typer.Option(
         "--from", help="The archive, if not archive.to: s3://BUCKET/PREFIX or a directory."
     ),
 ]
-_Config = Annotated[
+_ConfigFileOption = Annotated[
     Path | None, typer.Option("--config", help="Configuration file with the archive's keys.")
 ]
-_KeyFile = Annotated[
+_KeyFileOption = Annotated[
     Path | None,
     typer.Option(
         "--key-file", help="The key file for an archive in a directory, instead of --config."
@@ -86,9 +86,9 @@ def decrypt(
     files: Annotated[
         list[str] | None, typer.Argument(help="Names of binlog files; all by default.")
     ] = None,
-    source: _Source = None,
-    config: _Config = None,
-    key_file: _KeyFile = None,
+    source: _FromArchiveOption = None,
+    config: _ConfigFileOption = None,
+    key_file: _KeyFileOption = None,
 ) -> None:
     """Write archived files to a directory as plain binlog files. Needs no running node."""
     from kingbus.cli.archive.encryption import decrypt_files, store_of
@@ -98,7 +98,10 @@ def decrypt(
 
 @archive_group.command()
 def keys(
-    source: _Source = None, config: _Config = None, key_file: _KeyFile = None, as_json: Json = False
+    source: _FromArchiveOption = None,
+    config: _ConfigFileOption = None,
+    key_file: _KeyFileOption = None,
+    as_json: Json = False,
 ) -> None:
     """Show which encryption keys the archive still needs, and exit with 1 if a key is missing.
     Needs no running node.
@@ -157,7 +160,7 @@ def import_files(
     """
     from kingbus.archive.imports.sequence import Selection
     from kingbus.cli.archive.file_import import imported
-    from kingbus.texts import shell_word
+    from kingbus.texts import quote_shell_word
 
     selection = Selection(
         first=first_file,
@@ -181,7 +184,7 @@ def import_files(
     )
     for note in done["notes"]:
         say(f"note: {note}")
-    place, file = shell_word(done["archive"]), shell_word(str(config or "FILE"))
+    place, file = quote_shell_word(done["archive"]), quote_shell_word(str(config or "FILE"))
     say(f"next: kingbus storage restore --from {place} --config {file}")
 
 

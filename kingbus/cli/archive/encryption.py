@@ -9,23 +9,23 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, TypedDict
 
-from kingbus.archive.archived_file import CATALOGUE, FILES, ArchivedFile
-from kingbus.archive.backup_lists import list_keys
+from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX, ArchivedFile
+from kingbus.archive.backup_lists import find_backup_list_keys
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.chunks import CHUNK_BYTES, SUFFIXES
+from kingbus.archive.chunks import CHUNK_BYTES, COMPRESSION_SUFFIXES
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.errors import ArchiveError, DamagedError, FormerKeyError
-from kingbus.archive.pieces import PIECES
+from kingbus.archive.pieces import PIECES_KEY_PREFIX
 from kingbus.archive.store import Store
-from kingbus.archive.verify import by_name, chain_faults
+from kingbus.archive.verify import find_missing_files_and_gaps, index_files_by_name
 from kingbus.cli.archive.verify import store_at
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain, say
 from kingbus.config.credentials import read_archive_keys
 from kingbus.durable_files import sync_directory
 
-HEADERS_AT_ONCE: Final = 8
+PARALLEL_HEADER_READS: Final = 8
 
 
 class KeyUse(TypedDict):
@@ -59,13 +59,17 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
     """Read the header of every object to find out which keys the archive needs. Raises
     ArchiveError.
     """
-    names = [name for prefix in (FILES, CATALOGUE, PIECES) for name in store.names(prefix)]
-    names += list_keys(store)[-1:]
+    names = [
+        name
+        for prefix in (FILES_KEY_PREFIX, CATALOGUE_KEY_PREFIX, PIECES_KEY_PREFIX)
+        for name in store.names(prefix)
+    ]
+    names += find_backup_list_keys(store)[-1:]
     current, held = store.current_key_id(), store.keys.key_ids if store.keys else []
     if not names and not current:
         raise ArchiveError(f"{store.shown} has no archived file")
     objects: dict[str, list[str]] = defaultdict(list)
-    with ThreadPoolExecutor(HEADERS_AT_ONCE) as threads:
+    with ThreadPoolExecutor(PARALLEL_HEADER_READS) as threads:
         for name, found in zip(names, threads.map(store.key_id_of, names), strict=True):
             if found is not None:
                 objects[found].append(name)
@@ -82,7 +86,7 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
         return "not needed" if key_id in store.used_key_ids() else "not used yet"
 
     def newest_file(key_id: str) -> str | None:
-        entries = [name for name in objects[key_id] if name.startswith(CATALOGUE)]
+        entries = [name for name in objects[key_id] if name.startswith(CATALOGUE_KEY_PREFIX)]
         return entries[-1].partition("-")[2].removesuffix(".json") if entries else None
 
     return [
@@ -105,11 +109,11 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     """
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
-    files, objects = by_name(catalogue.files()), store.names(FILES)
+    files, objects = index_files_by_name(catalogue.files()), store.names(FILES_KEY_PREFIX)
     contents = {name: (name, _verified_file_chunks(store, file)) for name, file in files.items()}
     for key in objects:
-        stored_as = key.removeprefix(FILES)
-        name = stored_as.removesuffix(SUFFIXES["zstd"])
+        stored_as = key.removeprefix(FILES_KEY_PREFIX)
+        name = stored_as.removesuffix(COMPRESSION_SUFFIXES["zstd"])
         if name not in files or not files[name].row.closed:
             contents[name] = stored_as, _raw_object_chunks(store, key)
     locked = next(iter(catalogue.locked.values()), None)
@@ -121,14 +125,16 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     # Check for gaps only if all catalogue entries can be decrypted, because an unreadable entry
     # would look like a gap.
     if not names and not locked:
-        chain = chain_faults(catalogue.files(), {file.key for file in files.values()})
+        chain = find_missing_files_and_gaps(
+            catalogue.files(), {file.key for file in files.values()}
+        )
         faults += [f"{each.file}: {each.problem}" for each in chain]
     if not contents and not faults:
         raise locked or ArchiveError(f"{store.shown} has no archived file")
     lacking = None if names else locked
     for name in dict.fromkeys(names or contents):
         try:
-            say(str(_write(directory, *contents[name])))
+            say(str(_write_file_atomically(directory, *contents[name])))
         except DamagedError as error:
             faults.append(str(error))
         except FormerKeyError as error:
@@ -164,7 +170,7 @@ def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:
         at += len(chunk)
 
 
-def _write(directory: Path, name: str, content: Iterator[bytes]) -> Path:
+def _write_file_atomically(directory: Path, name: str, content: Iterator[bytes]) -> Path:
     """Write a temporary file, and rename it to `name` once all content has passed the checks."""
     path = directory / name
     if path.name != name:

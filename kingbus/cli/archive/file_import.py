@@ -15,7 +15,12 @@ from uuid import UUID
 from kingbus.admin.api.schema import time_text
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.imports.files import ImportRefusedError, find_files
-from kingbus.archive.imports.sequence import Selection, checked_sequence, chosen_files, remarks
+from kingbus.archive.imports.sequence import (
+    Selection,
+    describe_import_caveats,
+    scan_and_verify_sequence,
+    select_files_to_import,
+)
 from kingbus.archive.imports.writer import OTHER_ARCHIVE_HINT, ImportWriter
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -24,13 +29,13 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.config.file import load
-from kingbus.cli.storage.restore import REPORT_SECONDS, with_archive
+from kingbus.cli.storage.restore import PROGRESS_REPORT_SECONDS, with_archive
 from kingbus.config import ArchiveSection, Config
 from kingbus.daemon.startup.archive import open_store
 from kingbus.daemon.startup.options import options_of
 from kingbus.durable_files import make_directory
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import POSITION
+from kingbus.servers.server_info import POSITION_MODE
 
 
 def imported(
@@ -56,13 +61,13 @@ def imported(
             "; ".join([f"{directory} has no binlog files", *found.notes]),
             hint="SELECT @@log_bin_basename shows where a server keeps them",
         )
-    files = chosen_files(found, selection)
-    with _progress("checking", len(files)) as begin:
-        scans = checked_sequence(files, selection, begin)
+    files = select_files_to_import(found, selection)
+    with _show_file_progress("checking", len(files)) as begin:
+        scans = scan_and_verify_sequence(files, selection, begin)
     last = scans[-1]
     uuid = uuid or found.uuids.get(last.file.path.parent, "")
     try:
-        with _locked_directory(folder), _progress("writing", len(files)) as begin:
+        with _locked_directory(folder), _show_file_progress("writing", len(files)) as begin:
             writer = ImportWriter(store, archive.compression)
             done = writer.write(scans, uuid=uuid, purged=before, begin=begin)
     except ConflictError as error:
@@ -81,7 +86,11 @@ def imported(
         "last_position": last.size,
         "last_time": time_text(last.row.last_time),
         "executed_gtid_set": str(done.executed),
-        "notes": [*found.notes, *remarks(scans, found.indexed), *_notes_about_source(done.source)],
+        "notes": [
+            *found.notes,
+            *describe_import_caveats(scans, found.indexed),
+            *_notes_about_source(done.source),
+        ],
     }
 
 
@@ -104,7 +113,7 @@ def _open_archive(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
 
 
 def _notes_about_source(source: ReceiverSession) -> Iterator[str]:
-    if source.mode != POSITION:
+    if source.mode != POSITION_MODE:
         return
     yield "the transactions have no GTIDs: the relay needs source.mode: position"
     if not source.source_uuid:
@@ -144,7 +153,7 @@ def _locked_directory(folder: Path | None) -> Iterator[None]:
 
 
 @contextmanager
-def _progress(what: str, total: int) -> Iterator[Callable[[str], None]]:
+def _show_file_progress(what: str, total: int) -> Iterator[Callable[[str], None]]:
     """Show progress as a bar on a terminal, and otherwise as periodic lines. Yields the function to
     call at the start of each file.
     """
@@ -155,7 +164,10 @@ def _progress(what: str, total: int) -> Iterator[Callable[[str], None]]:
             nonlocal done, reported_at
             update(completed=done, description=f"{what} {name}")
             done += 1
-            if not sys.stderr.isatty() and time.monotonic() - reported_at >= REPORT_SECONDS:
+            if (
+                not sys.stderr.isatty()
+                and time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS
+            ):
                 reported_at = time.monotonic()
                 complain(f"{what} {name}, file {done} of {total}")
 

@@ -12,7 +12,13 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import AcceptedGapData, ArchiveFaultData
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedError, StoreError
-from kingbus.archive.verify import FileCheck, accepted_gaps, by_name, faults_of, is_changed
+from kingbus.archive.verify import (
+    FileCheck,
+    accepted_gaps,
+    find_catalogue_faults,
+    index_files_by_name,
+    was_deleted_or_replaced,
+)
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.config.file import load
@@ -23,7 +29,7 @@ if TYPE_CHECKING:
     from kingbus.archive.encrypting_store import EncryptingStore
     from kingbus.archive.store import Store
 
-NOT_FOUND: Final = 404
+HTTP_NOT_FOUND: Final = 404
 
 
 class ToVerify(NamedTuple):
@@ -78,7 +84,7 @@ class ArchiveOfNode:
             try:
                 part = self._api.post_archive_verify_file({"file": name, "chunk": chunk})
             except AdminApiError as error:
-                if error.status == NOT_FOUND:
+                if error.status == HTTP_NOT_FOUND:
                     # Report no fault, because the file has been deleted since it was listed.
                     return ""
                 raise
@@ -99,7 +105,7 @@ class ArchiveInStore:
         self._refresh()
         return ToVerify(
             [(file.row.served_name, file.size) for file in self._catalogue.files()],
-            [(fault.file, fault.problem) for fault in faults_of(self._catalogue)],
+            [(fault.file, fault.problem) for fault in find_catalogue_faults(self._catalogue)],
             accepted_gaps(self._catalogue.files()),
         )
 
@@ -107,7 +113,7 @@ class ArchiveInStore:
         self._catalogue.take(self._catalogue.load())
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
-        file = by_name(self._catalogue.files()).get(name)
+        file = index_files_by_name(self._catalogue.files()).get(name)
         while file is not None:
             running = FileCheck(file)
             try:
@@ -115,8 +121,8 @@ class ArchiveInStore:
                     advance(running.read(self._catalogue))
             except (DamagedError, StoreError) as error:
                 self._refresh()
-                if is_changed(self._catalogue, file):
-                    file = by_name(self._catalogue.files()).get(name)
+                if was_deleted_or_replaced(self._catalogue, file):
+                    file = index_files_by_name(self._catalogue.files()).get(name)
                     continue
                 if isinstance(error, StoreError):
                     raise

@@ -15,9 +15,16 @@ from kingbus.cli.binlog.find import find
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import moment_of
+from kingbus.cli.common.option_values import parse_time_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import complain, confirm, of_channel, say, show_json, show_table
+from kingbus.cli.common.output import (
+    complain,
+    confirm,
+    format_channel_suffix,
+    say,
+    show_json,
+    show_table,
+)
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -26,7 +33,7 @@ binlog_group = typer.Typer(
     name="binlog", help="List, search, export or purge the binlog files.", no_args_is_help=True
 )
 
-NAMED_MAX = 20
+LISTED_REPLICAS_MAX = 20
 """The maximum number of replicas that the warning before a purge lists by name."""
 
 _FILE_COLUMNS = {
@@ -89,7 +96,7 @@ def purge(
         raise UsageError("give either --to FILE or --before TIME")
     # Pass an unparsable time on unchanged, because the node reports an invalid time itself.
     with suppress(UsageError):
-        before = before and moment_of("--before", before, UTC).isoformat()
+        before = before and parse_time_option("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with client(admin, token_file) as api:
         if _warn_of_cut_off_replicas(api, channel, until) and not yes and is_on_terminal():
@@ -99,7 +106,7 @@ def purge(
         complain(f"kingbus: warning: {note}")
     show_json(files) if as_json else show_table(files, _FILE_COLUMNS)
     start = f"now begins with {files[0]['name']}" if files else "has no files"
-    confirm(f"the log{of_channel(channel)} {start}", as_json=as_json)
+    confirm(f"the log{format_channel_suffix(channel)} {start}", as_json=as_json)
 
 
 def kept_note(to: str, files: Sequence[str]) -> str:
@@ -129,14 +136,14 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
             return False
         complain(f"kingbus: warning: replicas may still need these files: {error}")
         return True
-    for replica in lost[:NAMED_MAX]:
+    for replica in lost[:LISTED_REPLICAS_MAX]:
         name = " ".join(filter(None, (replica["host"], replica["uuid"])))
         complain(
             f"kingbus: warning: replica {name}, last seen {replica['last_seen']}, was reading a "
             "purged file: it must be rebuilt if it lacks any of that file's transactions"
         )
-    if len(lost) > NAMED_MAX:
-        complain(f"kingbus: warning: and {len(lost) - NAMED_MAX} more replicas")
+    if len(lost) > LISTED_REPLICAS_MAX:
+        complain(f"kingbus: warning: and {len(lost) - LISTED_REPLICAS_MAX} more replicas")
     return bool(lost)
 
 

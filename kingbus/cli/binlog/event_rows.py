@@ -5,67 +5,69 @@ from typing import Any, Final
 
 from kingbus.cli.common.output import say
 from kingbus.inputs.units import format_size
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
-READ_BYTES: Final = 1 << 20
-EVENT_BYTES_MAX: Final = 16 << 20
+READ_BUFFER_BYTES: Final = 1 << 20
+DECODED_EVENT_BYTES_MAX: Final = 16 << 20
 """The size of the largest event that is fetched for decoding."""
-DESCRIPTION_BYTES_MAX: Final = 1 << 10
+FORMAT_DESCRIPTION_BYTES_MAX: Final = 1 << 10
 
-Read = Callable[[int, int], bytes]
+BinlogReadFunction = Callable[[int, int], bytes]
 """A function that reads from a binlog file, given an offset and a maximum number of bytes."""
 
 
 def decode_rows(
-    events: Sequence[dict[str, Any]], read: Read, *, gaps: Sequence[Sequence[int]]
+    events: Sequence[dict[str, Any]], read: BinlogReadFunction, *, gaps: Sequence[Sequence[int]]
 ) -> None:
     """Add the decoded rows to each event under the key `rows`. The value is None for events other
     than row events.
     """
     from kingbus.rows.decoded_rows import RowDecoder
 
-    has_crc, is_mariadb = _file_format(read)
+    has_crc, is_mariadb = _detect_checksum_and_flavor(read)
     decoder = RowDecoder(crc=has_crc, is_mariadb=is_mariadb)
-    window = _Window(read)
+    window = _BinlogReadBuffer(read)
     for event in events:
         position, size = event["position"], event["end_position"] - event["position"]
-        if size > EVENT_BYTES_MAX:
+        if size > DECODED_EVENT_BYTES_MAX:
             event["rows"] = [{"error": f"an event of {format_size(size)} is not fetched"}]
             continue
         missing = sum(end - begin for begin, end in gaps if end <= position)
         event["rows"] = decoder.decode(window.take(position - missing, size))
 
 
-def _file_format(read: Read) -> tuple[bool, bool]:
+def _detect_checksum_and_flavor(read: BinlogReadFunction) -> tuple[bool, bool]:
     """Return whether the file's events have checksums, and whether they come from MariaDB.
 
     The file's FORMAT_DESCRIPTION event shows both. If that event is no longer stored, the checksum
     of the first stored event is tested instead.
     """
-    from kingbus.binlog.checksum import is_intact
+    from kingbus.binlog.checksum import has_valid_crc
     from kingbus.binlog.event_types import EventType
     from kingbus.binlog.events import FormatDescription
-    from kingbus.binlog.header import FIRST_POSITION, EventHeader
+    from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 
-    start = read(FIRST_POSITION, DESCRIPTION_BYTES_MAX)
+    start = read(FIRST_EVENT_POSITION, FORMAT_DESCRIPTION_BYTES_MAX)
     if not start:
         # The file is empty, so there is nothing to decode and any answer will do.
         return True, False
     header = EventHeader.decode(start)
     if header.type == EventType.FORMAT_DESCRIPTION:
         description = FormatDescription.decode(start[: header.size])
-        return bool(description.crc_bytes), version_of(description.server_version).is_mariadb
+        return bool(description.crc_bytes), parse_server_version(
+            description.server_version
+        ).is_mariadb
     if header.size > len(start):
-        start = read(FIRST_POSITION, min(header.size, EVENT_BYTES_MAX))
-    return is_intact(start[: header.size]), False
+        start = read(FIRST_EVENT_POSITION, min(header.size, DECODED_EVENT_BYTES_MAX))
+    return has_valid_crc(start[: header.size]), False
 
 
-class _Window:
+class _BinlogReadBuffer:
     """A read buffer that keeps the part of the file that was fetched last. That is enough, because
     events are read in order.
     """
 
-    def __init__(self, read: Read) -> None:
+    def __init__(self, read: BinlogReadFunction) -> None:
         self._read = read
         self._start = 0
         self._data = b""
@@ -75,7 +77,7 @@ class _Window:
         if at < 0 or at + size > len(self._data):
             self._start, at, self._data = offset, 0, b""
             while len(self._data) < size:
-                more = self._read(offset + len(self._data), max(READ_BYTES, size))
+                more = self._read(offset + len(self._data), max(READ_BUFFER_BYTES, size))
                 if not more:
                     break
                 self._data += more

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
     from kingbus.cli.binlog.export_writer import FileSource
 
-_COLUMNS = {"name": "FILE", "size": "SIZE", "outcome": "OUTCOME", "open": "OPEN"}
+_EXPORT_RESULT_COLUMNS = {"name": "FILE", "size": "SIZE", "outcome": "OUTCOME", "open": "OPEN"}
 
 
 def export(
@@ -47,7 +47,7 @@ def export(
     """
     from kingbus.cli.binlog import export_writer
 
-    gtids = _gtid_set(gtid)
+    gtids = _parse_gtid_option(gtid)
     check_key_file(key_file, data_dir)
     with _open_file_source(admin, token_file, data_dir, key_file, channel) as source:
         files = export_writer.chosen(source, first=first, last=last, gtids=gtids)
@@ -60,7 +60,7 @@ def export(
             done = [
                 asdict(each) for each in export_writer.export(source, files, to, progress=progress)
             ]
-    show_json(done) if as_json else show_table(done, _COLUMNS)
+    show_json(done) if as_json else show_table(done, _EXPORT_RESULT_COLUMNS)
     confirm(f"exported {counted(len(done), 'file')} to {to}", as_json=as_json)
     for file in files:
         if not file.complete:
@@ -69,7 +69,7 @@ def export(
         complain(f"kingbus: an accepted gap is missing before {file.name}: {file.missing_before}")
 
 
-def _gtid_set(text: str) -> "GtidSet | None":
+def _parse_gtid_option(text: str) -> "GtidSet | None":
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
     if not text:

@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.durable_files import sync_directory, without_others
+from kingbus.durable_files import open_with_mode_0640, sync_directory
 from kingbus.errors import KingbusError
 
-READ_BYTES: Final = 4 << 20
+EXPORT_READ_BYTES: Final = 4 << 20
 """The size of one read, which is the most that the admin API returns per request."""
-HEAD_BYTES: Final = 1 << 10
+COMPARED_HEAD_BYTES: Final = 1 << 10
 """The number of bytes compared at the start of an existing file. They cover the FORMAT_DESCRIPTION
 event, which has the file's creation time.
 """
-TAIL_BYTES: Final = 64 << 10
+COMPARED_TAIL_BYTES: Final = 64 << 10
 """The number of bytes compared at the end of an existing file, which is more than a crash can leave
 unwritten.
 """
@@ -149,12 +149,12 @@ def export(
         raise ExportError(f"cannot create {directory}: {error}") from error
     for file in files:
         try:
-            yield _Export(source, file, directory, progress).run()
+            yield _FileExporter(source, file, directory, progress).run()
         except OSError as error:
             raise ExportError(f"cannot write {file.name} in {directory}: {error}") from error
 
 
-class _Export:
+class _FileExporter:
     """Copies one binlog file into the export directory, resuming an earlier attempt if possible."""
 
     def __init__(
@@ -195,9 +195,9 @@ class _Export:
         """Return the number of correct bytes that an earlier export has left. An incomplete file is
         moved back to its `.partial` name.
         """
-        size = _size(self._final)
+        size = _file_size_if_exists(self._final)
         if size is not None:
-            if size > self._file.size or not self._is_same(self._final, size):
+            if size > self._file.size or not self._matches_source_file(self._final, size):
                 raise ExportError(
                     f"{self._final} already exists, with other or more content",
                     hint="remove it, or export to another directory",
@@ -205,16 +205,20 @@ class _Export:
             if size < self._file.size:
                 self._final.replace(self._partial)
             return size
-        size = _size(self._partial)
-        if size is None or size > self._file.size or not self._is_same(self._partial, size):
+        size = _file_size_if_exists(self._partial)
+        if (
+            size is None
+            or size > self._file.size
+            or not self._matches_source_file(self._partial, size)
+        ):
             return 0
         return size
 
-    def _is_same(self, path: Path, size: int) -> bool:
+    def _matches_source_file(self, path: Path, size: int) -> bool:
         """Return whether an existing file of this size has the same first and last bytes as the
         source's file.
         """
-        head, tail = min(HEAD_BYTES, size), min(TAIL_BYTES, size)
+        head, tail = min(COMPARED_HEAD_BYTES, size), min(COMPARED_TAIL_BYTES, size)
         with path.open("rb") as opened:
             for start, count in ((0, head), (size - tail, tail)):
                 opened.seek(start)
@@ -235,14 +239,14 @@ class _Export:
         return data
 
     def _write(self, present: int) -> None:
-        with open(self._partial, "r+b" if present else "wb", opener=without_others) as opened:
+        with open(self._partial, "r+b" if present else "wb", opener=open_with_mode_0640) as opened:
             # Tighten the permissions, in case an earlier version created the file. Some file
             # systems do not support permissions.
             with suppress(OSError):
                 os.fchmod(opened.fileno(), os.fstat(opened.fileno()).st_mode & 0o640)
             opened.truncate(present)
             opened.seek(present)
-            self._copy(opened, present)
+            self._copy_from_offset(opened, present)
             opened.flush()
             try:
                 os.fsync(opened.fileno())
@@ -254,9 +258,9 @@ class _Export:
         self._partial.replace(self._final)
         sync_directory(self._directory)
 
-    def _copy(self, opened: BinaryIO, at: int) -> None:
+    def _copy_from_offset(self, opened: BinaryIO, at: int) -> None:
         while at < self._file.size:
-            data = self._read(at, min(READ_BYTES, self._file.size - at))
+            data = self._read(at, min(EXPORT_READ_BYTES, self._file.size - at))
             if not data:
                 raise ExportError(
                     f"{self._file.name} ends at {at} bytes instead of {self._file.size}"
@@ -270,11 +274,11 @@ class _Export:
         if self._file.closed:
             self._mark.unlink(missing_ok=True)
         else:
-            with open(self._mark, "w", encoding="ascii", opener=without_others) as mark:
+            with open(self._mark, "w", encoding="ascii", opener=open_with_mode_0640) as mark:
                 mark.write(json.dumps({"exported_bytes": self._file.size}) + "\n")
 
 
-def _size(path: Path) -> int | None:
+def _file_size_if_exists(path: Path) -> int | None:
     try:
         return path.stat().st_size
     except FileNotFoundError:

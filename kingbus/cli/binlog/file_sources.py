@@ -37,7 +37,7 @@ class NodeFiles:
                 size=row["size"] - sum(end - start for start, end in row["gaps"]),
                 closed=row["closed"],
                 complete=row["complete"],
-                previous=_previous(row["name"], row["previous_gtids"]),
+                previous=_parse_previous_gtids(row["name"], row["previous_gtids"]),
                 missing_before=GtidSet.parse(row.get("missing_before") or ""),
             )
             for row in self._api.get_binlog_files(channel=self._channel)
@@ -62,7 +62,7 @@ class NodeFiles:
         )
 
 
-async def _inline(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _call_without_thread(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
     """Call a blocking function directly instead of in a thread, because no other task could be
     delayed.
     """
@@ -105,16 +105,16 @@ class DirectoryFiles:
                 )
             log = LogStore.open(
                 directory.log_path,
-                segment_bytes=_SEGMENT_BYTES,
-                reserve_bytes=2 * _SEGMENT_BYTES,
+                segment_bytes=_READ_ONLY_SEGMENT_BYTES,
+                reserve_bytes=2 * _READ_ONLY_SEGMENT_BYTES,
                 cluster_id=identity.cluster_id,
                 member_id=identity.member_id,
                 former_ids=identity.former_ids,
                 keys=log_keys_of_file(self._path, self._key_file),
             )
             stack.callback(log.close)
-            relays = Relays.load(database=database, log=log, runner=_inline)
-            _apply_committed(relays, log)
+            relays = Relays.load(database=database, log=log, runner=_call_without_thread)
+            _apply_committed_entries(relays, log)
             if self._channel and self._channel not in relays.named:
                 raise ExportError(f"no such channel: {self._channel}")
             self._relay = relays.named[self._channel] if self._channel else relays.default
@@ -137,14 +137,14 @@ class DirectoryFiles:
 
     def files(self) -> list[ExportableFile]:
         from kingbus.admin.common.views import is_complete
-        from kingbus.relay.file_content import content_bytes
+        from kingbus.relay.file_content import count_stored_bytes
         from kingbus.state.gaps import missing_before
 
         state = self._relay.state
         return [
             ExportableFile(
                 name=row.served_name,
-                size=content_bytes(row),
+                size=count_stored_bytes(row),
                 closed=row.closed,
                 complete=is_complete(row),
                 previous=GtidSet.decode(state.previous_gtids(row)),
@@ -165,13 +165,13 @@ class DirectoryFiles:
         return chunk.data
 
 
-_SEGMENT_BYTES = 1 << 20
+_READ_ONLY_SEGMENT_BYTES = 1 << 20
 """The segment size for opening the log. It is small because nothing is appended, so the free space
 that a node's start requires is not needed.
 """
 
 
-def _apply_committed(relays: "Relays", log: "LogStore") -> None:
+def _apply_committed_entries(relays: "Relays", log: "LogStore") -> None:
     """Apply the committed Raft log entries that the node had not yet indexed when it was killed, so
     that the export includes their events.
     """
@@ -199,7 +199,7 @@ def _run(read: Callable[[], Awaitable[_T]]) -> _T:
     return trio.run(reading)
 
 
-def _previous(name: str, gtids: str | None) -> GtidSet:
+def _parse_previous_gtids(name: str, gtids: str | None) -> GtidSet:
     if gtids is None:
         raise ExportError(f"the node did not say which transactions come before {name}")
     return GtidSet.parse(gtids)

@@ -10,7 +10,7 @@ from kingbus.cli.binlog.next_command import suggestion
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_key_file, moment_of
+from kingbus.cli.common.option_values import check_key_file, parse_time_option
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     Admin,
@@ -22,17 +22,17 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.common.selection import Connection, Since, Table, Until, utc_text
-from kingbus.cli.common.trust import given_options
+from kingbus.cli.common.selection import Connection, Since, Table, Until, format_utc_time
+from kingbus.cli.common.trust import current_https_options
 from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
-    from kingbus.relay.served_rows import Readable
+    from kingbus.relay.served_rows import ReadableBinlog
 
-LIMIT: Final = 1000
-_STATEMENT_CHARS: Final = 80
-_COLUMNS: Final = {
+DEFAULT_RESULT_LIMIT: Final = 1000
+_SHOWN_STATEMENT_CHARS: Final = 80
+_TRANSACTION_TABLE_COLUMNS: Final = {
     "time": "TIME",
     "gtid": "GTID",
     "file": "FILE",
@@ -80,7 +80,7 @@ def find(
         typer.Option(
             "--limit", parser=option_values.count, help="Stop after this many transactions."
         ),
-    ] = LIMIT,
+    ] = DEFAULT_RESULT_LIMIT,
     data_dir: Annotated[
         Path | None,
         typer.Option(
@@ -98,9 +98,11 @@ def find(
     """
     check_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
-    times = {name: moment_of(f"--{name}", text) if text else None for name, text in texts.items()}
+    times = {
+        name: parse_time_option(f"--{name}", text) if text else None for name, text in texts.items()
+    }
     given = {"table": table or "", "kind": kind, "gtid": gtid, "statement": statement}
-    given |= {name: utc_text(found) for name, found in times.items() if found is not None}
+    given |= {name: format_utc_time(found) for name, found in times.items() if found is not None}
     given |= {"min_rows": str(min_rows or ""), "connection": str(connection or "")}
     given = {name: text for name, text in given.items() if text}
     transactions: list[dict[str, Any]] = []
@@ -128,8 +130,8 @@ def find(
     else:
         for name, found in times.items():
             if found is not None:
-                say(f"{name} {found.isoformat(sep=' ')} is {utc_text(found)}")
-        _show(transactions)
+                say(f"{name} {found.isoformat(sep=' ')} is {format_utc_time(found)}")
+        _print_transactions(transactions)
     if warning:
         complain(f"kingbus: {warning}")
     if is_cut:
@@ -141,7 +143,7 @@ def find(
         "--channel": channel,
         "--admin": other,
         "--token-file": token_file,
-        **given_options(),
+        **current_https_options(),
     }
     if data_dir is None and (advice := suggestion(transactions, options)):
         confirm(advice, as_json=as_json)
@@ -183,18 +185,18 @@ def _search_directory(
 
     from kingbus.cli.binlog.file_sources import DirectoryFiles
     from kingbus.search.limits import joined
-    from kingbus.search.question import Question, QuestionError, answer
+    from kingbus.search.question import SearchOptionError, SearchRequest, answer
 
     async def take_all(lines: Sequence[Mapping[str, Any]]) -> None:
         for line in lines:
             take(line)
 
     try:
-        question = Question(given, limit=limit, min_rows=int(given.get("min_rows", 0)))
-    except QuestionError as error:
+        question = SearchRequest(given, limit=limit, min_rows=int(given.get("min_rows", 0)))
+    except SearchOptionError as error:
         raise UsageError(str(error), hint=error.hint) from error
 
-    async def search(log: "Readable") -> tuple[bool, str]:
+    async def search(log: "ReadableBinlog") -> tuple[bool, str]:
         answered = await answer(log, question, take_all)
         stopped = "only what this node received before it stopped was searched, not the archive"
         warnings = [stopped if answered.is_empty else "", joined(answered.limits)]
@@ -204,11 +206,15 @@ def _search_directory(
         return trio.run(search, directory.log)
 
 
-def _show(transactions: list[dict[str, Any]]) -> None:
+def _print_transactions(transactions: list[dict[str, Any]]) -> None:
     if not transactions:
         complain("kingbus: nothing found")
         return
-    columns = {"side": "SIDE", **_COLUMNS} if "side" in transactions[0] else _COLUMNS
+    columns = (
+        {"side": "SIDE", **_TRANSACTION_TABLE_COLUMNS}
+        if "side" in transactions[0]
+        else _TRANSACTION_TABLE_COLUMNS
+    )
     if not any(each.get("connection") for each in transactions):
         columns = {name: title for name, title in columns.items() if name != "connection"}
     # Add the XA column only if a transaction needs it. Older nodes do not report the field.
@@ -217,6 +223,6 @@ def _show(transactions: list[dict[str, Any]]) -> None:
         columns["statement"] = columns.pop("statement")
     for each in transactions:
         text = " ".join((each["statement"] or "").split())
-        is_long = len(text) > _STATEMENT_CHARS
-        each["statement"] = text[:_STATEMENT_CHARS] + "…" if is_long else text
+        is_long = len(text) > _SHOWN_STATEMENT_CHARS
+        each["statement"] = text[:_SHOWN_STATEMENT_CHARS] + "…" if is_long else text
     show_table(transactions, columns)

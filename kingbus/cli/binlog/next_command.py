@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from kingbus.texts import shell_words
+from kingbus.texts import quote_shell_words
 
-_ROW_KINDS: Final = frozenset({"insert", "update", "delete"})
+_ROW_CHANGE_KINDS: Final = frozenset({"insert", "update", "delete"})
 
 
 def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]) -> str:
@@ -18,7 +18,7 @@ def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, 
         return ""
     last = transactions[-1]
     which = "it" if len(transactions) == 1 else "the last one"
-    has_rows = last["rows"] and _ROW_KINDS.issuperset(last["changes"]) and not last.get("xa")
+    has_rows = last["rows"] and _ROW_CHANGE_KINDS.issuperset(last["changes"]) and not last.get("xa")
     if has_rows and "side" not in last:
         line = f"To see what undoing {which} would do: kingbus recover undo"
     elif last.get("side") == "before":
@@ -27,4 +27,4 @@ def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, 
         line = f"To bring a restored backup to just before {which}: kingbus recover plan --before"
     words = [last["gtid"], "--target", "mysql://USER@HOST:PORT"]
     words += [word for name, value in options.items() if value for word in (name, str(value))]
-    return f"{line} {shell_words(words)}"
+    return f"{line} {quote_shell_words(words)}"

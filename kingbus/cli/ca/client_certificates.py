@@ -11,12 +11,12 @@ import typer
 
 from kingbus.api_types import ClientCertificateData, IssueCertificate, RevokeCertificate
 from kingbus.cli.common.connection import client
-from kingbus.cli.common.option_values import new_file, seconds_of
+from kingbus.cli.common.option_values import create_private_file, parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import confirm, say, show_json, show_table
 
-_ISSUED = {"name": "NAME", "expires": "EXPIRES", "outdated": "OUTDATED"}
-_REVOKED = {"name": "NAME", "revoked": "REVOKED"}
+_ISSUED_TABLE_COLUMNS = {"name": "NAME", "expires": "EXPIRES", "outdated": "OUTDATED"}
+_REVOKED_TABLE_COLUMNS = {"name": "NAME", "revoked": "REVOKED"}
 
 
 def issue(
@@ -37,7 +37,7 @@ def issue(
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    seconds = int(seconds_of("--ttl", ttl))
+    seconds = int(parse_duration_option("--ttl", ttl))
     key = ec.generate_private_key(ec.SECP256R1())
     public = key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -48,7 +48,7 @@ def issue(
         serialization.NoEncryption(),
     )
     body: IssueCertificate = {"name": name, "public_key": public.decode(), "ttl": seconds}
-    opened = new_file(to)
+    opened = create_private_file(to)
     with os.fdopen(opened, "w") as file:
         try:
             with client(admin, token_file) as api:
@@ -70,7 +70,9 @@ def issued(
     the next rotation.
     """
     with client(admin, token_file) as api:
-        _show(api.get_authority_certificates(), "expires", _ISSUED, as_json=as_json)
+        _print_certificates(
+            api.get_authority_certificates(), "expires", _ISSUED_TABLE_COLUMNS, as_json=as_json
+        )
 
 
 def revoke(
@@ -89,7 +91,7 @@ def revoke(
     with client(admin, token_file) as api:
         body: RevokeCertificate = {"name": name, "force": True} if force else {"name": name}
         found = api.delete_authority_certificates(body)
-    _show(found, "revoked", _REVOKED, as_json=as_json)
+    _print_certificates(found, "revoked", _REVOKED_TABLE_COLUMNS, as_json=as_json)
     confirm(f"revoked the certificates of /CN={name}", as_json=as_json)
 
 
@@ -98,10 +100,12 @@ def revoked(
 ) -> None:
     """List the revoked client certificates."""
     with client(admin, token_file) as api:
-        _show(api.get_authority_certificates(), "revoked", _REVOKED, as_json=as_json)
+        _print_certificates(
+            api.get_authority_certificates(), "revoked", _REVOKED_TABLE_COLUMNS, as_json=as_json
+        )
 
 
-def _show(
+def _print_certificates(
     found: list[ClientCertificateData],
     state: Literal["expires", "revoked"],
     columns: dict[str, str],

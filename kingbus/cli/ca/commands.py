@@ -11,11 +11,11 @@ from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import say, show_json
 from kingbus.cli.config.file import key_file_of, load
-from kingbus.cli.key import Force, warn_of_clients
+from kingbus.cli.key import ForceRotationOption, warn_of_clients
 
 ca_group = typer.Typer(name="ca", help="The cluster's certificate authority.", no_args_is_help=True)
 
-_OwnConfig = Annotated[
+_LocalNodeConfigOption = Annotated[
     Path | None,
     typer.Option("--config", help="Configuration of this machine's node: no other node is asked."),
 ]
@@ -23,7 +23,7 @@ _OwnConfig = Annotated[
 
 @ca_group.command()
 def show(
-    config: _OwnConfig = None,
+    config: _LocalNodeConfigOption = None,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
@@ -45,18 +45,20 @@ def _authority_of_local_node(file: Path) -> AuthorityData:
     """Derive the data of `GET /authority` from the local node's cluster key, without a request.
     Raises SecretError.
     """
-    from kingbus.security.authority_note import noted_trust
+    from kingbus.security.authority_note import read_ca_generation_file
     from kingbus.security.secrets import ClusterSecret
     from kingbus.storage.layout import AUTHORITY_FILE
 
     config = load(file)
-    trust = noted_trust(config.data_dir / AUTHORITY_FILE, ClusterSecret.load(key_file_of(config)))
+    trust = read_ca_generation_file(
+        config.data_dir / AUTHORITY_FILE, ClusterSecret.load(key_file_of(config))
+    )
     return {"fingerprint": trust.authority.fingerprint, "certificate": trust.accepted()}
 
 
 @ca_group.command("rotate")
 def rotate_authority(
-    force: Force = False,
+    force: ForceRotationOption = False,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,

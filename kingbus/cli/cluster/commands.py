@@ -16,7 +16,7 @@ from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import say, show_json
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.errors import REPLACE_MEMBER, KingbusError
+from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.procedures.progress import Update
 
 if TYPE_CHECKING:
@@ -29,9 +29,9 @@ cluster_group = typer.Typer(
 )
 
 _Reply = TypeVar("_Reply")
-_GONE = 410
-STATE_TRIES = 20
-STATE_LEAD_MAX = 4096
+_HTTP_GONE = 410
+STATE_COMPARISON_ATTEMPTS = 20
+COMPARED_INDEX_LEAD_MAX = 4096
 """The nodes' states are compared at a future Raft log index, which is at most this many entries
 ahead. A loaded cluster applies this many entries in a second or two.
 """
@@ -42,7 +42,7 @@ class NodesDifferError(KingbusError):
 
     hint = (
         "A running node repairs damage by itself, so scrub again. If one still differs, "
-        f"{REPLACE_MEMBER}."
+        f"{REPLACE_MEMBER_ADVICE}."
     )
 
 
@@ -70,7 +70,7 @@ def scrub(
 ) -> None:
     """Compare the logs and the relay state of all nodes, and show differences."""
     with ExitStack() as stack:
-        nodes = _nodes(stack, admin, token_file)
+        nodes = _connect_to_all_nodes(stack, admin, token_file)
         pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
         found = _compare_nodes(nodes, pool)
     if as_json:
@@ -83,7 +83,7 @@ def scrub(
         raise NodesDifferError("; ".join(found["differ"]))
 
 
-def _nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
+def _connect_to_all_nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
     members = stack.enter_context(client(admin, token_file)).get_cluster()
     nodes: dict[str, Node] = {}
     for member in members:
@@ -116,31 +116,31 @@ class _AllNodes:
             try:
                 answers[name] = future.result()
             except KingbusError as error:
-                gone = getattr(error, "status", 0) == _GONE
+                gone = getattr(error, "status", 0) == _HTTP_GONE
                 kind = IndexGoneError if gone else NotComparedError
                 raise kind(f"{name}: {error}", hint=error.hint) from error
         return answers
 
-    def statuses(self) -> dict[str, NodeStatusData]:
+    def fetch_statuses(self) -> dict[str, NodeStatusData]:
         return self._ask_each(lambda api: api.get_status())
 
     def hashes(self, begin: int, end: int) -> dict[str, HashData]:
         return self._ask_each(lambda api: api.get_storage_hash(from_index=begin, through_index=end))
 
-    def state_hashes(self, index: int) -> dict[str, StateHashData]:
+    def fetch_state_hashes(self, index: int) -> dict[str, StateHashData]:
         return self._ask_each(lambda api: api.get_storage_state(index=index))
 
 
 def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str, Any]:
     all_nodes = _AllNodes(nodes, pool)
     state, differ = _compare_state(all_nodes)
-    views = all_nodes.statuses()
+    views = all_nodes.fetch_statuses()
     first = max(view["first_index"] for view in views.values())
     through = min(view["applied_index"] for view in views.values())
     files = []
     with progress_bar(total=through - first + 1, counts_bytes=False) as update:
-        for name, begin, end in _file_ranges(nodes[0], first, through):
-            compared, wrong = _compare(all_nodes, begin, end, update)
+        for name, begin, end in _split_index_range_by_file(nodes[0], first, through):
+            compared, wrong = _compare_log_range(all_nodes, begin, end, update)
             is_left = compared <= end
             equal = "equal" if is_left else "purged meanwhile"
             files.append(
@@ -155,7 +155,9 @@ def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str,
     return {"files": files, "state": state, "differ": differ}
 
 
-def _file_ranges(node: Node, first: int, through: int) -> Iterator[tuple[str, int, int]]:
+def _split_index_range_by_file(
+    node: Node, first: int, through: int
+) -> Iterator[tuple[str, int, int]]:
     """Divide the log's index range by binlog file, and yield each file's name, first index and last
     index.
     """
@@ -168,7 +170,9 @@ def _file_ranges(node: Node, first: int, through: int) -> Iterator[tuple[str, in
             yield name, begin, stop - 1
 
 
-def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tuple[int, list[str]]:
+def _compare_log_range(
+    all_nodes: _AllNodes, begin: int, end: int, update: Update
+) -> tuple[int, list[str]]:
     """Compare the nodes' log entries from `begin` to `end`, skipping entries that a node has purged
     in the meantime.
 
@@ -191,7 +195,7 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
                 wrong[f"{name} is damaged: {answer['problem']}"] = None
         sound = {name: answer for name, answer in answers.items() if not answer["problem"]}
         sums = {name: f"{a['sha256']} {a['next_index']}" for name, a in sound.items()}
-        for name in _outlier_nodes(sums):
+        for name in _find_differing_nodes(sums):
             wrong[f"{name} differs between index {at} and {end}"] = None
         following = max((answer["next_index"] for answer in sound.values()), default=end + 1)
         update(advance=following - at)
@@ -201,10 +205,10 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
 
 def _first_common_index(all_nodes: _AllNodes) -> int:
     """Return the first log index that every node still stores."""
-    return max(view["first_index"] for view in all_nodes.statuses().values())
+    return max(view["first_index"] for view in all_nodes.fetch_statuses().values())
 
 
-def _outlier_nodes(values: dict[str, str]) -> list[str]:
+def _find_differing_nodes(values: dict[str, str]) -> list[str]:
     """Return the names of the nodes whose value differs from the most common value; all names if
     there is a tie.
     """
@@ -224,17 +228,24 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
     Under load the index is chosen ahead of the nodes, so that none has passed it yet.
     """
     lead = 0
-    for _ in range(STATE_TRIES):
-        index = max(view["applied_index"] for view in all_nodes.statuses().values()) + lead
+    for _ in range(STATE_COMPARISON_ATTEMPTS):
+        index = max(view["applied_index"] for view in all_nodes.fetch_statuses().values()) + lead
         try:
-            found = all_nodes.state_hashes(index)
+            found = all_nodes.fetch_state_hashes(index)
         except NotComparedError as error:
             # If a node had passed the index, look further ahead. If the index was never reached,
             # the load has ended, so stop looking ahead.
-            lead = min(2 * lead + 1, STATE_LEAD_MAX) if isinstance(error, IndexGoneError) else 0
+            lead = (
+                min(2 * lead + 1, COMPARED_INDEX_LEAD_MAX)
+                if isinstance(error, IndexGoneError)
+                else 0
+            )
             continue
         hashes = {name: answer["state_hash"] for name, answer in found.items()}
-        wrong = [f"relay state at index {index}: {name} differs" for name in _outlier_nodes(hashes)]
+        wrong = [
+            f"relay state at index {index}: {name} differs"
+            for name in _find_differing_nodes(hashes)
+        ]
         return ("; ".join(wrong) or f"equal at index {index}"), wrong
     raise NotComparedError(
         "the nodes could not be compared at one index: try again under less load"

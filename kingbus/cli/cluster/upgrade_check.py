@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from kingbus import __version__
-from kingbus.admin.status.open_members import mixed_warning, probe
+from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
 from kingbus.api_types import ClusterMemberData, MemberStatusData
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import problems_of
-from kingbus.health.source_effects import refused_login
+from kingbus.health.released_texts import iter_member_problems
+from kingbus.health.source_effects import find_refused_login_problem
 from kingbus.inputs.units import format_size
-from kingbus.problems import NEXT_LOGIN_FAILS
+from kingbus.problems import NEXT_LOGIN_FAILS_TEXT
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-_COLUMNS = {
+_UPGRADE_TABLE_COLUMNS = {
     "name": "MEMBER",
     "role": "ROLE",
     "version": "VERSION",
@@ -31,7 +31,7 @@ _COLUMNS = {
     "lacks": "BEHIND",
     "stop_now": "STOP NOW",
 }
-_ORDER = {"learner": 0, "voter": 1, "leader": 2}
+_STOP_ORDER_BY_ROLE = {"learner": 0, "voter": 1, "leader": 2}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,16 +59,16 @@ def upgrade_check(
 
     Exits with 1 if any member cannot be stopped.
     """
-    from kingbus.node.lag import CAUGHT_UP_SECONDS
+    from kingbus.node.lag import CAUGHT_UP_LAG_SECONDS
 
-    members, warnings = _members(admin, token_file)
+    members, warnings = _fetch_member_states(admin, token_file)
     if len({each.applied for each in members} - {None}) > 1:
         # Sample twice to find the members that lag in time, because older members report only their
         # applied index.
-        time.sleep(CAUGHT_UP_SECONDS)
-        members = compared(members, _members(admin, token_file)[0])
+        time.sleep(CAUGHT_UP_LAG_SECONDS)
+        members = compared(members, _fetch_member_states(admin, token_file)[0])
     has_leader = any(each.role == "leader" for each in members)
-    refusal = _refused_login(admin, token_file) if has_leader else None
+    refusal = _find_source_login_refusal(admin, token_file) if has_leader else None
     if refusal is not None:
         warnings.append(". ".join(refusal))
     rows = rows_of(members, can_reconnect=refusal is None)
@@ -80,7 +80,7 @@ def upgrade_check(
         say("")
         show_table(
             [row | {"lacks": _format_lag(row), "stop_now": _stop_now_text(row)} for row in rows],
-            _COLUMNS,
+            _UPGRADE_TABLE_COLUMNS,
         )
         if note := note_of(members):
             say("", note)
@@ -90,7 +90,7 @@ def upgrade_check(
         raise typer.Exit(1)
 
 
-def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[str]]:
+def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[Member], list[str]]:
     """Return the members' states and any warnings about the upgrade.
 
     The data comes from the node at `admin`. A member whose applied index that node does not report
@@ -107,7 +107,7 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
         status = statuses.get(member["Id"])
         applied = status.get("applied_index") if status else None
         if applied is None and not (status and status["problem"]):
-            applied = _applied_of(member, token_file, via=admin)
+            applied = _fetch_applied_index(member, token_file, via=admin)
         role = "learner" if member["isLearner"] else "voter"
         found.append(
             Member(
@@ -125,7 +125,7 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
     return found, _mixed_auth_warnings(known, statuses)
 
 
-def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
+def _find_source_login_refusal(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
     """Return the reason and the advice if a new leader could not log in to a source that the
     current leader is connected to; otherwise None.
     """
@@ -138,7 +138,9 @@ def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | N
             # Skip a channel without a source or a cluster without a leader. The member table
             # already shows a missing leader.
             with suppress(KingbusError):
-                if refusal := refused_login(api.get_binlog_syncer_status(channel=channel)):
+                if refusal := find_refused_login_problem(
+                    api.get_binlog_syncer_status(channel=channel)
+                ):
                     return refusal
     return None
 
@@ -151,7 +153,7 @@ def _mixed_auth_warnings(
     """
     from kingbus.state.authentication import AUTHENTICATION_VERSION
 
-    problems = [each for status in statuses.values() for each in problems_of(status)]
+    problems = [each for status in statuses.values() for each in iter_member_problems(status)]
     if of_members := [each["text"] for each in problems if each["code"] == "auth-mixed"]:
         return of_members[:1]
     reported = {key: status.get("log_version") for key, status in statuses.items()}
@@ -159,9 +161,9 @@ def _mixed_auth_warnings(
     if len(known) < 2 or min(versions) >= AUTHENTICATION_VERSION:
         return []
     # No member reports this problem until the first one is upgraded, so probe the members directly.
-    warning = mixed_warning(
+    warning = mixed_auth_warning(
         {
-            each["name"]: probe(each["adminURLs"][0], each["peerURLs"][0])
+            each["name"]: probe_auth_requirement(each["adminURLs"][0], each["peerURLs"][0])
             for each in known
             if each["adminURLs"] and each["peerURLs"]
         }
@@ -169,7 +171,9 @@ def _mixed_auth_warnings(
     return [warning] if warning else []
 
 
-def _applied_of(member: ClusterMemberData, token_file: "Path | None", *, via: str) -> int | None:
+def _fetch_applied_index(
+    member: ClusterMemberData, token_file: "Path | None", *, via: str
+) -> int | None:
     """Ask a member directly for its applied index; return None if it cannot be reached."""
     for url in member["adminURLs"][:1]:
         with suppress(KingbusError), client(url, token_file, via=via) as api:
@@ -201,7 +205,7 @@ def rows_of(members: Sequence[Member], *, can_reconnect: bool = True) -> list[di
     needed = len(voters) // 2 + 1
     has_leader = any(each.role == "leader" for each in members)
     rows = []
-    for member in sorted(members, key=lambda each: (_ORDER[each.role], each.name)):
+    for member in sorted(members, key=lambda each: (_STOP_ORDER_BY_ROLE[each.role], each.name)):
         left = [name for name in voters if name != member.name]
         missing = [name for name in left if behind[name] is None]
         late = [name for name in left if name in lagging]
@@ -216,7 +220,7 @@ def rows_of(members: Sequence[Member], *, can_reconnect: bool = True) -> list[di
             ]
             reason = ", ".join(faults) or "the cluster has too few voters to do without one"
         elif member.role == "leader" and not can_reconnect:
-            reason = NEXT_LOGIN_FAILS
+            reason = NEXT_LOGIN_FAILS_TEXT
         rows.append(
             {
                 "name": member.name,

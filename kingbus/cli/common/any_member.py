@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kingbus.api_types import ClusterMemberData
-from kingbus.cli.common.cluster_identity import announcer_at
+from kingbus.cli.common.cluster_identity import identify_announcing_cluster
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.output import complain
 from kingbus.errors import KingbusError
@@ -14,7 +14,7 @@ from kingbus.errors import KingbusError
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-ASK_SECONDS_MAX = 3.0
+MEMBER_REQUEST_SECONDS_MAX = 3.0
 
 
 class AnyMember:
@@ -31,7 +31,7 @@ class AnyMember:
         self._token_file = token_file
         self.api: AdminClient = stack.enter_context(client(admin, token_file))
         self._members = self.api.get_cluster()
-        self._announcer = announcer_at(self.api, self._members)
+        self._announcer = identify_announcing_cluster(self.api, self._members)
 
     def change(self) -> bool:
         """Switch to a member that answers, preferably one that has caught up. Return False if no
@@ -54,7 +54,7 @@ class AnyMember:
         source guard` outlives membership changes.
         """
         with suppress(KingbusError):
-            self._members = self.api.get_cluster(seconds=ASK_SECONDS_MAX)
+            self._members = self.api.get_cluster(seconds=MEMBER_REQUEST_SECONDS_MAX)
 
     def _client(self, url: str) -> "AdminClient":
         return client(url, self._token_file, via=self._admin, announcer=self._announcer)
@@ -70,9 +70,9 @@ class AnyMember:
 
         for url in member["adminURLs"][:1]:
             with suppress(KingbusError), self._client(url) as api:
-                status = api.get_status(seconds=ASK_SECONDS_MAX)
+                status = api.get_status(seconds=MEMBER_REQUEST_SECONDS_MAX)
                 if status["id"] == member["Id"]:
-                    is_behind = is_catching_up(api, seconds=ASK_SECONDS_MAX)
+                    is_behind = is_catching_up(api, seconds=MEMBER_REQUEST_SECONDS_MAX)
                     return api.url, bool(status["leader"]) and not is_behind
         return None
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.api_types import ClusterMemberData
 
-ASK_SECONDS_MAX = 3.0
+IDENTITY_REQUEST_SECONDS_MAX = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,7 +36,9 @@ class ClusterIdentity:
         return True if self.fingerprint and self.fingerprint == other.fingerprint else None
 
 
-def identity_at(api: "AdminClient", *, seconds: float = ASK_SECONDS_MAX) -> ClusterIdentity:
+def fetch_cluster_identity(
+    api: "AdminClient", *, seconds: float = IDENTITY_REQUEST_SECONDS_MAX
+) -> ClusterIdentity:
     """Fetch the node's identity, without credentials.
 
     Raises AdminApiError only if the node does not answer.
@@ -69,8 +71,10 @@ class Announcer:
     all_report: bool
 
 
-def announcer_at(api: "AdminClient", members: "Sequence[ClusterMemberData]") -> Announcer:
+def identify_announcing_cluster(
+    api: "AdminClient", members: "Sequence[ClusterMemberData]"
+) -> Announcer:
     """Describe the cluster of the node that returned this member list. Raises AdminApiError."""
     versions = [each.get("version") or "" for each in members]
     has_oldest = any(each.startswith("0.1.") for each in versions)
-    return Announcer(identity=identity_at(api), all_report=not has_oldest)
+    return Announcer(identity=fetch_cluster_identity(api), all_report=not has_oldest)

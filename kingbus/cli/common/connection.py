@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import Announcer, announcer_at
+from kingbus.cli.common.cluster_identity import Announcer, identify_announcing_cluster
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import read_token
+from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AnyUrl
-from kingbus.cli.common.trust import has_ca_option, trust_for
-from kingbus.inputs.values import quoted
-from kingbus.texts import shell_word
+from kingbus.cli.common.trust import build_admin_tls_settings, has_ca_option
+from kingbus.inputs.values import quote_unless_password
+from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -50,14 +50,16 @@ def client(
     from kingbus.cli.common.member_client import MemberClient
     from kingbus.security.secrets import Secret
 
-    if not is_url(admin):
-        raise UsageError(f"{quoted(admin)} is not an admin URL: write http://HOST:PORT")
-    token = read_token(token_file)
+    if not is_http_url(admin):
+        raise UsageError(
+            f"{quote_unless_password(admin)} is not an admin URL: write http://HOST:PORT"
+        )
+    token = read_token_option(token_file)
     known = logins.load() if not is_public else logins.Logins()
     login = known.of(via or admin, counts_authority=not has_ca_option())
     others = login.others(admin) if login is not None and isinstance(admin, AnyUrl) else ()
     if others and not hint:
-        choices = " or ".join(f"--admin {shell_word(each)}" for each in others)
+        choices = " or ".join(f"--admin {quote_shell_word(each)}" for each in others)
         hint = f"this command is about that one node: start it, or name another with {choices}"
         hint = "" if asks_others else hint
     hints = {"hint": hint or (_DEFAULT_URL_HINT if admin == DEFAULT_ADMIN_URL else "")}
@@ -77,14 +79,14 @@ def client(
         raise AdminApiError(
             f"{admin} would receive the token unencrypted", hint="give it an https admin-url"
         )
-    tls = trust_for(login, key_files) if admin.startswith("https:") else None
+    tls = build_admin_tls_settings(login, key_files) if admin.startswith("https:") else None
     if tls is not None and is_public:
         tls = replace(tls, verifies=False)
     options: dict[str, Any] = {name: text for name, text in hints.items() if text}
     options |= {"token": token, "tls": tls}
     is_own = tls is not None and login is not None and login.is_own and not has_ca_option()
     if via and via.rstrip("/") != admin.rstrip("/"):
-        announcer = announcer or _announcer_of(via, token_file)
+        announcer = announcer or _identify_cluster_at(via, token_file)
         return MemberClient(
             admin,
             login=logins.Login(urls=(via,), identity=announcer.identity),
@@ -111,13 +113,13 @@ def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login)
     return isinstance(admin, AnyUrl) or (token_file is None and bool(login.token))
 
 
-def _announcer_of(admin: str, token_file: Path | None) -> Announcer:
+def _identify_cluster_at(admin: str, token_file: Path | None) -> Announcer:
     """Identify the cluster that commands for this admin URL reach. Raises AdminApiError."""
     with client(admin, token_file) as api:
-        return announcer_at(api, api.get_cluster())
+        return identify_announcing_cluster(api, api.get_cluster())
 
 
-def is_url(text: str) -> bool:
+def is_http_url(text: str) -> bool:
     """Return whether a text has the form `http://HOST:PORT` or `https://HOST:PORT`."""
     try:
         parts = urlsplit(text)

@@ -8,19 +8,19 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from kingbus.health.status_rows import readiness
-from kingbus.health.summary import duration
+from kingbus.health.summary import format_duration_rounded_down
 from kingbus.texts import counted
 
-Data = Mapping[str, Any]
+ApiStatusData = Mapping[str, Any]
 
-_CHOICE_REASONS: Final = {
+_SOURCE_CHOICE_EXPLANATIONS: Final = {
     "named": "it was configured",
     "failover": "`kingbus source failover` named it",
     "promoted": "it was promoted",
     "moved": "the source has moved there",
     "peer": "it is in the source's replication group",
 }
-_SUMMARY: Final = {
+_SUMMARY_FIELD_LABELS: Final = {
     "data_dir": "Data directory",
     "executed_gtid_set": "Executed GTIDs",
     "executed_with_whole_log": "GTIDs in the whole log",
@@ -28,7 +28,7 @@ _SUMMARY: Final = {
 }
 
 
-def source_fields(source: Data) -> dict[str, object]:
+def source_fields(source: ApiStatusData) -> dict[str, object]:
     """Return the labelled fields that describe a source, from the data of
     `/binlog/syncer/status`.
     """
@@ -39,24 +39,26 @@ def source_fields(source: Data) -> dict[str, object]:
         "State": source["status"] or "unknown",
         "Error": source.get("error"),
         "Source": address or ("none is set" if source["status"] else None),
-        "Chosen because": _CHOICE_REASONS.get(chosen or "", chosen),
+        "Chosen because": _SOURCE_CHOICE_EXPLANATIONS.get(chosen or "", chosen),
         "Other addresses": [each for each in source.get("mysql_addrs", ()) if each != address],
         "Former sources": retired,
         "Group member to follow": source.get("follows"),
         "Source version": source.get("source_version"),
         "Source UUID": source.get("source_uuid"),
         "User": source.get("mysql_user"),
-        "Encrypted": encryption(source) if address else None,
-        "Semi-sync": _semi_sync(source) if address else None,
+        "Encrypted": describe_source_encryption(source) if address else None,
+        "Semi-sync": _describe_semi_sync(source) if address else None,
         "Automatic failover": readiness(source["failover"]) if source.get("failover") else None,
         "Last promotion": promotion and f"{promotion['candidate']}: {promotion['state']}",
-        "Acknowledged up to": _file_position(source, "acknowledged_file", "acknowledged_position"),
-        "Behind the source": duration(source.get("seconds_behind_source")),
+        "Acknowledged up to": _format_file_position(
+            source, "acknowledged_file", "acknowledged_position"
+        ),
+        "Behind the source": format_duration_rounded_down(source.get("seconds_behind_source")),
         "Received until": source.get("received_until"),
         "Last event received": source.get("last_received"),
-        "Source's clock": _clock(source.get("clock_difference_seconds")),
+        "Source's clock": _describe_clock_difference(source.get("clock_difference_seconds")),
         "Source keeps binlogs": _format_retention(source.get("source_keeps_seconds")),
-        **_log_fields(source),
+        **_binlog_position_fields(source),
         "GTIDs given up": source.get("given_up_gtid_set"),
         "Relay's server id": source.get("syncer_id"),
         "Relay's UUID": source.get("syncer_uuid"),
@@ -64,7 +66,7 @@ def source_fields(source: Data) -> dict[str, object]:
     return _non_empty_fields(fields)
 
 
-def encryption(source: Data) -> str:
+def describe_source_encryption(source: ApiStatusData) -> str:
     """Describe whether the connection to the source is encrypted, and which TLS mode is
     configured.
     """
@@ -76,7 +78,7 @@ def encryption(source: Data) -> str:
     return f"{state} (--tls {mode})" if mode else state
 
 
-def listener_fields(listener: Data) -> dict[str, object]:
+def listener_fields(listener: ApiStatusData) -> dict[str, object]:
     """Return the labelled fields that describe a listener, from the data of
     `/binlog/server/status`.
     """
@@ -86,10 +88,10 @@ def listener_fields(listener: Data) -> dict[str, object]:
         "User": listener["user"],
         "Replicas": len(listener["slaves"]),
     }
-    return _non_empty_fields(fields | _log_fields(listener))
+    return _non_empty_fields(fields | _binlog_position_fields(listener))
 
 
-def archive_fields(archive: Data) -> dict[str, object]:
+def archive_fields(archive: ApiStatusData) -> dict[str, object]:
     """Return the labelled fields that describe an archive, from the data of `/archive`."""
     missing = archive.get("files_missing")
     fields = {
@@ -113,24 +115,24 @@ def archive_fields(archive: Data) -> dict[str, object]:
     return _non_empty_fields(fields)
 
 
-def summary_fields(summary: Data) -> dict[str, object]:
+def summary_fields(summary: ApiStatusData) -> dict[str, object]:
     """Return the labelled fields for the summary of `storage recover` or `storage restore`."""
     return {
-        _SUMMARY.get(key, key.replace("_", " ").capitalize()): value
+        _SUMMARY_FIELD_LABELS.get(key, key.replace("_", " ").capitalize()): value
         for key, value in summary.items()
     }
 
 
-def _log_fields(data: Data) -> dict[str, object]:
+def _binlog_position_fields(data: ApiStatusData) -> dict[str, object]:
     return {
         "Last GTID": data.get("current_gtid"),
-        "Log ends at": _file_position(data, "last_binlog_file", "last_file_position"),
+        "Log ends at": _format_file_position(data, "last_binlog_file", "last_file_position"),
         "Executed GTIDs": data.get("executed_gtid_set"),
         "Purged GTIDs": data.get("purged_gtid_set"),
     }
 
 
-def _semi_sync(source: Data) -> str:
+def _describe_semi_sync(source: ApiStatusData) -> str:
     if not source.get("semi_sync"):
         return "off"
     if source["status"] != "running":
@@ -144,19 +146,19 @@ def _semi_sync(source: Data) -> str:
     }[source.get("commits_are_safe")]
 
 
-def _file_position(data: Data, file: str, position: str) -> str | None:
+def _format_file_position(data: ApiStatusData, file: str, position: str) -> str | None:
     return f"{data[file]}:{data[position]}" if data.get(file) else None
 
 
-def _clock(ahead: int | None) -> str | None:
+def _describe_clock_difference(ahead: int | None) -> str | None:
     # Ignore a difference of one second, because the source reports its time in whole seconds.
     if ahead is None or abs(ahead) <= 1:
         return None
-    return f"{duration(abs(ahead))} {'ahead' if ahead > 0 else 'behind'}"
+    return f"{format_duration_rounded_down(abs(ahead))} {'ahead' if ahead > 0 else 'behind'}"
 
 
 def _format_retention(seconds: int | None) -> str | None:
-    return "not at all" if seconds == 0 else duration(seconds)
+    return "not at all" if seconds == 0 else format_duration_rounded_down(seconds)
 
 
 def _non_empty_fields(fields: Mapping[str, object]) -> dict[str, object]:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-PURPOSES: Final = {
+COMMANDS_BY_HELP_HEADING: Final = {
     "": {
         "See what is going on": "status doctor events audit",
         "Start a node and connect to it": "run join config login logout",
@@ -67,10 +67,10 @@ PURPOSES: Final = {
     "key": {"Renew the key": "rotate"},
 }
 """For each group of commands, the headings of its help with the commands under each."""
-OTHER_PURPOSE: Final = "Other commands"
+OTHER_COMMANDS_HEADING: Final = "Other commands"
 
-_RECOVERY_END: Final = "--before --after --until --without --only"
-EVERYDAY: Final = {
+_RECOVERY_END_OPTIONS: Final = "--before --after --until --without --only"
+COMMON_OPTIONS_BY_COMMAND: Final = {
     "run": "--config --source --data-dir --server-user --listen",
     "user create": "--role --host --password-file",
     "user set": "--role --new-password --password-file",
@@ -83,36 +83,36 @@ EVERYDAY: Final = {
     "binlog export": "--to --from --until",
     "binlog find": "--table --kind --statement --time --from --to",
     "archive import": "--to --config",
-    "recover plan": f"--target --backup --backup-gtids {_RECOVERY_END}",
-    "recover run": f"--target --target-password-file --backup {_RECOVERY_END}",
+    "recover plan": f"--target --backup --backup-gtids {_RECOVERY_END_OPTIONS}",
+    "recover run": f"--target --target-password-file --backup {_RECOVERY_END_OPTIONS}",
     "recover undo": "--target --target-password-file --from --to --table --apply",
-    "recover begin": _RECOVERY_END,
+    "recover begin": _RECOVERY_END_OPTIONS,
     "storage restore": "--from --config",
 }
 """The most commonly used options of each command that has many options. `--help` lists them first,
 in this order.
 """
-_CONNECTION: Final = ("--admin", "--token-file", "--ca", "--cert", "--key")
-_WIDTH_MIN: Final = 36
+_CONNECTION_OPTION_NAMES: Final = ("--admin", "--token-file", "--ca", "--cert", "--key")
+_HELP_WIDTH_MIN: Final = 36
 _OPTION_COLUMN_MAX: Final = 30
-_Rows = dict[str, tuple[str, str]]
+_HelpRowsByName = dict[str, tuple[str, str]]
 
 
-def add_sections(command: Any, path: str = "") -> Any:
+def add_help_sections(command: Any, path: str = "") -> Any:
     """Make `--help` of a command and all its subcommands group the options and subcommands under
     headings.
     """
     command.format_help = partial(_fit_to_terminal, command.format_help)
     command.format_options = partial(_write_sections, command, path)
     for name, subcommand in getattr(command, "commands", {}).items():
-        add_sections(subcommand, f"{path} {name}".lstrip())
+        add_help_sections(subcommand, f"{path} {name}".lstrip())
     return command
 
 
 def _fit_to_terminal(write_help: Callable[[Any, Any], None], context: Any, formatter: Any) -> None:
     """Write the help within the terminal's width; typer alone never wraps below 50 columns."""
     columns = shutil.get_terminal_size().columns
-    formatter.width = min(formatter.width, max(columns - 2, _WIDTH_MIN))
+    formatter.width = min(formatter.width, max(columns - 2, _HELP_WIDTH_MIN))
     write_help(context, formatter)
 
 
@@ -125,8 +125,8 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
     arguments = _take_rows(options, [name for name in options if not name.startswith("-")])
     # In a command without --admin, --token-file configures the node that the command runs, so it is
     # not a connection option.
-    connection = _take_rows(options, list(_CONNECTION)) if "--admin" in options else {}
-    everyday = _take_rows(options, EVERYDAY.get(path, "").split())
+    connection = _take_rows(options, list(_CONNECTION_OPTION_NAMES)) if "--admin" in options else {}
+    everyday = _take_rows(options, COMMON_OPTIONS_BY_COMMAND.get(path, "").split())
     column_max = min(_OPTION_COLUMN_MAX, formatter.width * 2 // 5)
     for title, rows in (
         ("Arguments", arguments),
@@ -138,7 +138,7 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
             with formatter.section(title):
                 formatter.write_dl(list(rows.values()), col_max=column_max)
     if subcommands := getattr(command, "commands", {}):
-        _write_commands(subcommands, PURPOSES.get(path, {}), formatter)
+        _write_commands(subcommands, COMMANDS_BY_HELP_HEADING.get(path, {}), formatter)
 
 
 def _write_commands(
@@ -158,7 +158,7 @@ def _write_commands(
     column = max(map(len, rows)) + 4
     sections = {title: _take_rows(rows, names.split()) for title, names in purposes.items()}
     blocks = []
-    for title, section in (sections | {OTHER_PURPOSE: rows}).items():
+    for title, section in (sections | {OTHER_COMMANDS_HEADING: rows}).items():
         lines = [
             textwrap.fill(
                 description or "-",
@@ -175,6 +175,6 @@ def _write_commands(
     formatter.write("\nCommands:\n" + "\n\n".join(blocks) + "\n")
 
 
-def _take_rows(rows: _Rows, names: list[str]) -> _Rows:
+def _take_rows(rows: _HelpRowsByName, names: list[str]) -> _HelpRowsByName:
     """Remove the rows with these names, and return them in that order."""
     return {name: rows.pop(name) for name in names if name in rows}

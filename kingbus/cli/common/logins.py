@@ -16,13 +16,13 @@ from urllib.parse import urlsplit
 
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.errors import UsageError
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
     from kingbus.api_types import MemberData
 
-FILE = "logins.json"
-PATH_VARIABLE = "KINGBUS_LOGINS"
+LOGINS_FILE_NAME = "logins.json"
+LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +61,7 @@ class Login:
             for each in self.urls
             if each != url
             and each.startswith(f"{scheme}:")
-            and (_is_local(url) or not _is_local(each))
+            and (_is_loopback_url(url) or not _is_loopback_url(each))
         )
 
     def with_members(self, members: "Sequence[MemberData]") -> Self:
@@ -74,7 +74,7 @@ class Login:
         return replace(self, urls=tuple(dict.fromkeys(urls)))
 
 
-def _is_local(url: str) -> bool:
+def _is_loopback_url(url: str) -> bool:
     host = url.partition("://")[2]
     return host.startswith(("127.", "localhost:", "[::1]", "0.0.0.0:", "[::]"))
 
@@ -125,10 +125,10 @@ class Logins:
 
 def path() -> Path:
     """Return the path of the logins file."""
-    if named := os.environ.get(PATH_VARIABLE):
+    if named := os.environ.get(LOGINS_PATH_ENV_VARIABLE):
         return Path(named)
     base = os.environ.get("XDG_CONFIG_HOME")
-    return (Path(base) if base else Path.home() / ".config") / "kingbus" / FILE
+    return (Path(base) if base else Path.home() / ".config") / "kingbus" / LOGINS_FILE_NAME
 
 
 def load() -> Logins:
@@ -146,7 +146,9 @@ def load() -> Logins:
     except UnicodeDecodeError:
         text = ""
     if status.st_mode & 0o077:
-        raise UsageError(f"{file} can be read by other users", hint=f"chmod 600 {shell_word(file)}")
+        raise UsageError(
+            f"{file} can be read by other users", hint=f"chmod 600 {quote_shell_word(file)}"
+        )
     try:
         data = json.loads(text)
         found = [Login.of(each) for each in data["logins"]]
@@ -163,7 +165,7 @@ def load() -> Logins:
         ) from None
 
 
-def renew(before: Login, after: Login) -> None:
+def update_stored_login(before: Login, after: Login) -> None:
     """Replace a stored login, unless it has changed since it was read. A read-only logins file is
     silently left unchanged.
     """
@@ -173,14 +175,14 @@ def renew(before: Login, after: Login) -> None:
             store(Logins(all=tuple(after if each == before else each for each in known)))
 
 
-def note_member(via: str, url: str) -> None:
+def add_member_url_to_login(via: str, url: str) -> None:
     """Add the URL of a node that joins through `via` to that cluster's stored login, if there is
     one.
     """
     with suppress(UsageError):
         for login in load().all:
             if via.rstrip("/") in login.urls and url not in login.urls:
-                renew(login, replace(login, urls=(*login.urls, url)))
+                update_stored_login(login, replace(login, urls=(*login.urls, url)))
 
 
 def store(logins: Logins) -> Path:

@@ -14,16 +14,18 @@ from kingbus.admin.api.client import AdminApiError, AdminClient, NoReplyError, U
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, identity_at
+from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.output import complain
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
     from kingbus.api_types import ClusterMemberData
 
 GREET_SECONDS_MAX = 3.0
-_MEMBERS = "/cluster"
-_NONE_HINT = "start them, or name a member that is up with --admin URL or `kingbus login URL`"
+_MEMBER_LIST_PATH = "/cluster"
+_NO_MEMBER_ANSWERS_HINT = (
+    "start them, or name a member that is up with --admin URL or `kingbus login URL`"
+)
 
 _Reply = TypeVar("_Reply")
 
@@ -82,7 +84,7 @@ class MemberClient(AdminClient):
         reply = self._send_to_any_member(
             lambda: ask(method, path, body, seconds=seconds), is_repeatable=method == "GET"
         )
-        if (method, path) == ("GET", _MEMBERS):
+        if (method, path) == ("GET", _MEMBER_LIST_PATH):
             self._update_stored_login(reply)
         return reply
 
@@ -111,7 +113,7 @@ class MemberClient(AdminClient):
         tries_left = len(self._urls)
         while True:
             if not self._is_greeted:
-                self._choose()
+                self._switch_to_answering_member()
             try:
                 return request()
             except (NoReplyError, UntrustedError) as error:
@@ -128,7 +130,7 @@ class MemberClient(AdminClient):
                 if not (may_repeat and tries_left):
                     raise
 
-    def _choose(self) -> None:
+    def _switch_to_answering_member(self) -> None:
         """Switch to the first member that answers, trying the current member first.
 
         A member that is catching up is used only as a last resort.
@@ -157,7 +159,9 @@ class MemberClient(AdminClient):
             self.move_to(behind[0] if behind else before)
             if not behind:
                 raise untrusted or NoReplyError(
-                    f"no member answers: {'; '.join(failures)}", hint=_NONE_HINT, was_sent=False
+                    f"no member answers: {'; '.join(failures)}",
+                    hint=_NO_MEMBER_ANSWERS_HINT,
+                    was_sent=False,
                 )
         if self.url != before:
             complain(f"kingbus: {failures[0]}; going on with {self.url}")
@@ -169,18 +173,18 @@ class MemberClient(AdminClient):
 
         Raises AdminApiError unless a member of the login's cluster answers.
         """
-        found = identity_at(self, seconds=seconds)
+        found = fetch_cluster_identity(self, seconds=seconds)
         is_member = self._login.identity.matches(found)
         if is_member is None and self._is_proved_by_tls:
             is_member = True
         if is_member is False:
             raise AdminApiError(
                 f"{self.url} belongs to another cluster",
-                hint=f"if you mean that cluster: kingbus login {shell_word(self.url)}",
+                hint=f"if you mean that cluster: kingbus login {quote_shell_word(self.url)}",
             )
         if not is_member and (self._is_announced or self.url != self._first):
             raise AdminApiError(
-                f"{self.url} does not prove that it belongs to the cluster of the login"
+                f"{self.url} does not prove its identity, and may belong to another cluster"
             )
         if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
             # Do not update the stored login from a node that is catching up, because its member
@@ -191,7 +195,7 @@ class MemberClient(AdminClient):
         if not self._learns or self._identity is None:
             return True
         try:
-            self._update_stored_login(super().ask("GET", _MEMBERS, seconds=seconds))
+            self._update_stored_login(super().ask("GET", _MEMBER_LIST_PATH, seconds=seconds))
         except AdminApiError as error:
             # Ignore the error if the node is up and only refuses the account, or is the only
             # choice. The command's own request will report any problem.
@@ -209,5 +213,5 @@ class MemberClient(AdminClient):
         )
         fresh = replace(self._login.with_members(members), identity=identity)
         if fresh != self._login:
-            logins.renew(self._login, fresh)
+            logins.update_stored_login(self._login, fresh)
             self._login = fresh

@@ -10,9 +10,9 @@ import typer
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.inputs.units import parse_duration, parse_seconds
-from kingbus.inputs.user_names import HAS_PASSWORD, has_password
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
 from kingbus.inputs.values import parse_integer
-from kingbus.texts import is_text
+from kingbus.texts import is_valid_utf8
 
 if TYPE_CHECKING:
     from datetime import datetime, tzinfo
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kingbus.security.secrets import Secret
 
 
-def _for_option(parse: Callable[[object], int]) -> Callable[[object], int]:
+def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object], int]:
     """Adapt a parser of the configuration file or the API to typer's `parser`."""
 
     def number(value: object) -> int:  # --help shows this name
@@ -32,11 +32,11 @@ def _for_option(parse: Callable[[object], int]) -> Callable[[object], int]:
     return number
 
 
-count = _for_option(partial(parse_integer, least=1))
-integer = _for_option(parse_integer)
-uint32 = _for_option(partial(parse_integer, least=0, most=0xFFFFFFFF))
-connection = _for_option(partial(parse_integer, least=1, most=0xFFFFFFFF))
-seconds = _for_option(parse_seconds)
+count = _adapt_parser_for_typer(partial(parse_integer, least=1))
+integer = _adapt_parser_for_typer(parse_integer)
+uint32 = _adapt_parser_for_typer(partial(parse_integer, least=0, most=0xFFFFFFFF))
+connection = _adapt_parser_for_typer(partial(parse_integer, least=1, most=0xFFFFFFFF))
+seconds = _adapt_parser_for_typer(parse_seconds)
 
 
 def password(file: Path | None, variable: str, option: str = "--password-file") -> str | None:
@@ -47,7 +47,7 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
 
     if file is None:
         text = os.environ.get(variable)
-        if text is not None and not is_text(text):
+        if text is not None and not is_valid_utf8(text):
             raise UsageError(f"{variable} is not valid UTF-8")
         return text
     try:
@@ -56,15 +56,15 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
         raise UsageError(f"{option}: {error}") from error
 
 
-def check_user(option: str, name: str, given: str | None) -> None:
+def reject_password_in_user_name(option: str, name: str, given: str | None) -> None:
     """Raise UsageError if a user name has the form NAME:PASSWORD. `given` is the password that was
     supplied separately.
     """
     if has_password(name, given):
-        raise UsageError(f"{option} {HAS_PASSWORD}")
+        raise UsageError(f"{option} {PASSWORD_IN_NAME_MESSAGE}")
 
 
-def read_token(token_file: Path | None) -> "Secret | None":
+def read_token_option(token_file: Path | None) -> "Secret | None":
     """Read the token from a token file; return None if no file is given. Raises UsageError."""
     from kingbus.security.secrets import SecretError, read_token_file
 
@@ -74,7 +74,7 @@ def read_token(token_file: Path | None) -> "Secret | None":
         raise UsageError(f"--token-file: {error}") from error
 
 
-def moment_of(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime":
+def parse_time_option(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime":
     """Parse the time given for an option. A time without a zone is taken to be in `zone`, by
     default this machine's.
     """
@@ -86,7 +86,7 @@ def moment_of(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime
         raise UsageError(f"{option}: {error}", hint=error.hint) from error
 
 
-def seconds_of(option: str, text: str) -> float:
+def parse_duration_option(option: str, text: str) -> float:
     """Parse the duration given for an option, such as `--ttl 30d`, into seconds. Raises
     UsageError.
     """
@@ -102,7 +102,7 @@ def check_key_file(key_file: Path | None, data_dir: Path | None) -> None:
         raise UsageError("--cluster-key-file is for --data-dir: a running node has its key")
 
 
-def new_file(path: Path) -> int:
+def create_private_file(path: Path) -> int:
     """Create the new file for --to, readable only by its owner, and return its descriptor. Raises
     UsageError.
     """

@@ -10,8 +10,8 @@ from kingbus.cli.common import logins
 from kingbus.cli.common.errors import UsageError
 
 DEFAULT_ADMIN_URL = "http://127.0.0.1:9595"
-ADMIN_VARIABLE = "KINGBUS_ADMIN"
-TOKEN_FILE_VARIABLE = "KINGBUS_TOKEN_FILE"
+ADMIN_URL_ENV_VARIABLE = "KINGBUS_ADMIN"
+TOKEN_FILE_ENV_VARIABLE = "KINGBUS_TOKEN_FILE"
 
 
 class AnyUrl(str):
@@ -42,7 +42,7 @@ def _default_to_login_url(
     return AnyUrl(latest[0].urls[0]) if latest else value
 
 
-def _of_login_if_readable(
+def _default_url_if_login_readable(
     context: typer.Context, parameter: typer.CallbackParam, value: str
 ) -> str:
     try:
@@ -52,9 +52,11 @@ def _of_login_if_readable(
         return value
 
 
-_admin = partial(typer.Option, "--admin", envvar=ADMIN_VARIABLE, help="Admin URL of any node.")
+_admin = partial(
+    typer.Option, "--admin", envvar=ADMIN_URL_ENV_VARIABLE, help="Admin URL of any node."
+)
 Admin = Annotated[str, _admin(callback=_default_to_login_url)]
-LateAdmin = Annotated[str, _admin(callback=_of_login_if_readable)]
+LazyAdminUrlOption = Annotated[str, _admin(callback=_default_url_if_login_readable)]
 """The --admin option for a command that also works without the relay. An unreadable logins file
 fails only when the relay is used.
 """
@@ -62,7 +64,7 @@ TokenFile = Annotated[
     Path | None,
     typer.Option(
         "--token-file",
-        envvar=TOKEN_FILE_VARIABLE,
+        envvar=TOKEN_FILE_ENV_VARIABLE,
         # Let typer skip its permission check, because errors are reported when the file is read.
         readable=False,
         help="File with the admin API's bearer token.",

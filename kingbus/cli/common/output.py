@@ -4,19 +4,19 @@ import json
 import sys
 from collections.abc import Mapping, Sequence
 
-from kingbus.texts import one_line
+from kingbus.texts import escape_to_one_line
 
 
 def say(*lines: str) -> None:
     """Print lines to stdout. A line break within a line is escaped, because it may come from an
     untrusted name.
     """
-    sys.stdout.write("".join(f"{one_line(line)}\n" for line in lines))
+    sys.stdout.write("".join(f"{escape_to_one_line(line)}\n" for line in lines))
 
 
 def complain(text: str) -> None:
     """Print a message to stderr as one line."""
-    sys.stderr.write(one_line(text.replace("\n", " ")) + "\n")
+    sys.stderr.write(escape_to_one_line(text.replace("\n", " ")) + "\n")
 
 
 def confirm(text: str, *, as_json: bool = False) -> None:
@@ -28,7 +28,7 @@ def confirm(text: str, *, as_json: bool = False) -> None:
         complain(text)
 
 
-def of_channel(channel: str) -> str:
+def format_channel_suffix(channel: str) -> str:
     """Return " of channel NAME" for a message, or "" for the default channel."""
     return f" of channel {channel}" if channel else ""
 
@@ -40,7 +40,7 @@ def show_json(data: object) -> None:
     sys.stdout.write(json.dumps(data, indent=2) + "\n")
 
 
-def cell(value: object) -> str:
+def format_table_cell(value: object) -> str:
     """Format a value for a table or a field list, with "-" for empty values and "yes" or "no" for
     booleans.
     """
@@ -54,7 +54,9 @@ def cell(value: object) -> str:
         case list():
             return ", ".join(map(str, value)) or "-"
         case dict():
-            return ", ".join(f"{key} {cell(each)}" for key, each in value.items()) or "-"
+            return (
+                ", ".join(f"{key} {format_table_cell(each)}" for key, each in value.items()) or "-"
+            )
         case _:
             return str(value) or "-"
 
@@ -63,7 +65,11 @@ def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str]) ->
     """Print a table; `columns` maps each field to its heading."""
     lines = [list(columns.values())]
     lines += [
-        [one_line(cell(row.get(field))).replace("\t", "\\t") for field in columns] for row in rows
+        [
+            escape_to_one_line(format_table_cell(row.get(field))).replace("\t", "\\t")
+            for field in columns
+        ]
+        for row in rows
     ]
     widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
     for line in lines:
@@ -74,4 +80,4 @@ def show_fields(fields: Mapping[str, object]) -> None:
     """Print one name and its value per line, with the values aligned."""
     width = max((len(key) for key in fields), default=0)
     for key, value in fields.items():
-        say(f"{key.ljust(width)}  {cell(value)}")
+        say(f"{key.ljust(width)}  {format_table_cell(value)}")

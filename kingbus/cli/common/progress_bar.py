@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from kingbus.procedures.progress import Update
-from kingbus.texts import one_line
+from kingbus.texts import escape_to_one_line
 
 
 @contextmanager
@@ -36,10 +36,10 @@ def progress_bar(
         TimeRemainingColumn(),
     )
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(one_line(description), total=total)
+        task = bar.add_task(escape_to_one_line(description), total=total)
 
         def update(*, description: str | None = None, **numbers: Any) -> None:
-            bar.update(task, description=description and one_line(description), **numbers)
+            bar.update(task, description=description and escape_to_one_line(description), **numbers)
 
         yield update
 

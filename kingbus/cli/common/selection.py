@@ -12,12 +12,12 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.procedures.mistakes.summary import Summary
-from kingbus.texts import and_more, counted, one_line
+from kingbus.texts import and_more_suffix, counted, escape_to_one_line
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
 
-_NAMED_MAX: Final = 10
+_LISTED_NAMES_MAX: Final = 10
 
 Table = Annotated[
     str | None,
@@ -38,7 +38,7 @@ Connection = Annotated[
 ]
 
 
-def utc_text(moment: datetime) -> str:
+def format_utc_time(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
@@ -57,7 +57,7 @@ def conditions(
     texts = {name: str(value) for name, value in given.items() if value is not None}
     if not texts:
         return {}
-    from kingbus.search.question import Question, QuestionError
+    from kingbus.search.question import SearchOptionError, SearchRequest
 
     for name, text in texts.items():
         # Refuse an empty value, as from an unset shell variable, because ignoring the condition
@@ -65,20 +65,20 @@ def conditions(
         if not text.strip():
             raise UsageError(f"{prefix}{name} is empty")
         if name in {"from", "to"}:
-            texts[name] = utc_text(option_values.moment_of(f"{prefix}{name}", text))
+            texts[name] = format_utc_time(option_values.parse_time_option(f"{prefix}{name}", text))
     try:
-        Question(texts, limit=1)
-    except QuestionError as error:
+        SearchRequest(texts, limit=1)
+    except SearchOptionError as error:
         raise UsageError(f"{prefix}{error}", hint=error.hint) from error
     return texts
 
 
-def named_transactions(texts: Sequence[str], option: str) -> "GtidSet":
+def parse_gtid_arguments(texts: Sequence[str], option: str) -> "GtidSet":
     """Parse GTIDs and GTID sets into one set. The argument `-` reads them from stdin, because a
     command line has a limited length.
     """
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-    from kingbus.search.question import SELECTED_MAX, transactions
+    from kingbus.search.question import SELECTED_TRANSACTIONS_MAX, transactions
 
     found = GtidSet()
     for text in texts:
@@ -90,12 +90,14 @@ def named_transactions(texts: Sequence[str], option: str) -> "GtidSet":
         if not named:
             raise UsageError(f"{option}: {text!r} names no transaction")
         found.update(named)
-    if found.count() > SELECTED_MAX:
-        raise UsageError(f"{option}: at most {SELECTED_MAX:,} transactions can be named at once")
+    if found.count() > SELECTED_TRANSACTIONS_MAX:
+        raise UsageError(
+            f"{option}: at most {SELECTED_TRANSACTIONS_MAX:,} transactions can be named at once"
+        )
     return found
 
 
-def summary_lines(summary: Summary) -> Iterator[str]:
+def format_selection_summary(summary: Summary) -> Iterator[str]:
     """Yield the lines that summarize the selected transactions; no lines if none was selected."""
     if not summary.transactions:
         return
@@ -104,7 +106,7 @@ def summary_lines(summary: Summary) -> Iterator[str]:
         f" ({each['transactions']:,})"
         for each in summary.connections
     ]
-    tables = [f"{one_line(table)} ({count:,})" for table, count in summary.tables.items()]
+    tables = [f"{escape_to_one_line(table)} ({count:,})" for table, count in summary.tables.items()]
     rows = [f"{count:,} {kind.removesuffix('e')}ed" for kind, count in summary.rows.items()]
     if summary.uncounted:
         rows.append(f"unknown in {counted(summary.uncounted, 'transaction')}")
@@ -120,4 +122,4 @@ def summary_lines(summary: Summary) -> Iterator[str]:
 
 
 def _join_first_names(names: Sequence[str], count: int) -> str:
-    return ", ".join(names[:_NAMED_MAX]) + and_more(count - _NAMED_MAX)
+    return ", ".join(names[:_LISTED_NAMES_MAX]) + and_more_suffix(count - _LISTED_NAMES_MAX)

@@ -6,10 +6,10 @@ from urllib.parse import unquote, urlsplit
 from kingbus.cli.common.errors import UsageError
 from kingbus.inputs.addresses import SOURCE_PORT, check_host
 
-SERVER_URL = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
+SERVER_URL_FORMAT_TEXT = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
 
 
-def server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
+def parse_server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
     """Split a server URL into its scheme, user and `HOST:PORT`. Raises UsageError.
 
     `name` is the option's name for messages. `password` says where to supply the password instead,
@@ -26,13 +26,15 @@ def server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
         parts = urlsplit(text.strip())
         host, port = parts.hostname, parts.port
     except ValueError:
-        raise UsageError(f"{name} must be {SERVER_URL}, with a port up to 65535") from None
+        raise UsageError(
+            f"{name} must be {SERVER_URL_FORMAT_TEXT}, with a port up to 65535"
+        ) from None
     try:
         check_host(host or "")
     except ValueError as error:
         raise UsageError(f"{name}: {error}") from None
     more = parts.path not in {"", "/"} or parts.query or parts.fragment
     if parts.scheme not in {"mysql", "mariadb"} or not host or not parts.username or more:
-        raise UsageError(f"{name} must be {SERVER_URL}")
+        raise UsageError(f"{name} must be {SERVER_URL_FORMAT_TEXT}")
     shown = f"[{host}]" if ":" in host else host
     return parts.scheme, unquote(parts.username), f"{shown}:{port or SOURCE_PORT}"

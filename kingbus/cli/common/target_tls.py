@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.trust import all_commands, authorities_in, recording_option
+from kingbus.cli.common.trust import all_commands, make_recording_option, read_ca_certificates
 
 if TYPE_CHECKING:
     from kingbus.servers.login_policy import LoginPolicy
 
-_MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
+_TARGET_TLS_MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class _TargetTlsOptions:
 
 
 _given = _TargetTlsOptions()
-_option = recording_option(_given)
+_option = make_recording_option(_given)
 _template = typer.Typer(add_completion=False)
 
 
@@ -55,10 +55,10 @@ def _options(
         ),
     ] = None,
 ) -> None:
-    """Declare the options for `add_target_options` to copy. This command is never called."""
+    """Declare the options for `add_target_tls_options` to copy. This command is never called."""
 
 
-def add_target_options(command: Any) -> Any:
+def add_target_tls_options(command: Any) -> Any:
     """Add the options to every subcommand that takes --target-password-file."""
     template = typer.main.get_command(_template)
     options = [each for each in template.params if hasattr(_given, each.name or "")]
@@ -68,7 +68,7 @@ def add_target_options(command: Any) -> Any:
     return command
 
 
-def login_policy() -> "LoginPolicy":
+def build_login_policy() -> "LoginPolicy":
     """Build the TLS settings for logging in to database servers from --target-tls and
     --target-tls-ca. Raises UsageError.
     """
@@ -78,7 +78,7 @@ def login_policy() -> "LoginPolicy":
     ca = Path(_given.target_tls_ca) if _given.target_tls_ca else None
     default = "preferred" if ca is None else "verify-ca"
     try:
-        mode = parse_choice(_given.target_tls or default, _MODES)
+        mode = parse_choice(_given.target_tls or default, _TARGET_TLS_MODES)
     except ValueError as error:
         raise UsageError(f"--target-tls {error}") from None
     if ca is None and mode == "verify-ca":
@@ -89,5 +89,5 @@ def login_policy() -> "LoginPolicy":
     if ca is not None:
         if not mode.startswith("verify"):
             raise UsageError(f"--target-tls {mode} would not use --target-tls-ca")
-        authorities_in(ca, "--target-tls-ca")
+        read_ca_certificates(ca, "--target-tls-ca")
     return LoginPolicy(tls_mode=mode, ca=ca)

@@ -29,7 +29,7 @@ class _HttpsOptions:
     key: Path | None = None
 
 
-def recording_option(record: object) -> Callable[..., Any]:
+def make_recording_option(record: object) -> Callable[..., Any]:
     """Make a `typer.Option` that stores its value in `record`, under the parameter's name.
 
     The command's function does not get the value, so the option can be added to any command.
@@ -43,7 +43,7 @@ def recording_option(record: object) -> Callable[..., Any]:
 
 
 _given = _HttpsOptions()
-_option = recording_option(_given)
+_option = make_recording_option(_given)
 _template = typer.Typer(add_completion=False)
 
 
@@ -69,14 +69,14 @@ def _options(
     """Declare the options for `add_options` to copy. This command is never called."""
 
 
-def given_options() -> dict[str, Path | None]:
+def current_https_options() -> dict[str, Path | None]:
     """Return the running command's --ca, --cert and --key, so that a suggested command can repeat
     them.
     """
     return {"--ca": _given.ca, "--cert": _given.cert, "--key": _given.key}
 
 
-def forget_options() -> None:
+def reset_https_options() -> None:
     """Reset --ca, --cert and --key after a command has ended, because its process may run another
     command.
     """
@@ -105,7 +105,7 @@ def has_ca_option() -> bool:
     return _given.ca is not None
 
 
-def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
+def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
     """Build the TLS settings for the admin API.
 
     The node is verified by the first CA available: from --ca, from the stored login, or derived
@@ -114,19 +114,19 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.security.secrets import Secret
 
-    certificate, key = _own_certificate()
+    certificate, key = _read_client_certificate()
     if not certificate and login is not None:
         certificate, key = login.certificate, login.key
     tls = ClientTls(certificate=certificate, key=Secret(key))
     if _given.ca is not None:
-        text = authorities_in(_given.ca)
+        text = read_ca_certificates(_given.ca)
         return replace(tls, authorities=text, origin=str(_given.ca))
     if login is not None and login.authorities:
         origin = "the authority that `kingbus login` stored"
         return replace(tls, authorities=login.authorities, origin=origin)
     for file in key_files:
         if file.exists():
-            from kingbus.security.authority import of_any_generation
+            from kingbus.security.authority import all_generations_pem
             from kingbus.security.secrets import ClusterSecret
             from kingbus.storage.layout import KEY_FILE
 
@@ -135,13 +135,13 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
             # key file begins with the current key; its former keys may have leaked, so do not trust
             # them.
             others = secret.others if file.name != KEY_FILE else ()
-            text = "".join(of_any_generation(each) for each in (secret, *others))
+            text = "".join(all_generations_pem(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)
     return tls
 
 
-def authorities_in(file: Path, option: str = "--ca") -> str:
+def read_ca_certificates(file: Path, option: str = "--ca") -> str:
     """Read the CA certificates in a PEM file. Raises UsageError if the file is unusable or
     outdated.
     """
@@ -156,18 +156,18 @@ def authorities_in(file: Path, option: str = "--ca") -> str:
     return found.pem
 
 
-def _own_certificate() -> tuple[str, str]:
+def _read_client_certificate() -> tuple[str, str]:
     """Read the client certificate and key of --cert and --key as PEM; return two empty strings
     without --cert.
     """
-    from kingbus.security.certificate_files import CertificateError, read_pair
+    from kingbus.security.certificate_files import CertificateError, read_certificate_and_key
 
     if _given.cert is None:
         if _given.key is not None:
             raise UsageError("--key: --cert is needed, too")
         return "", ""
     try:
-        pair = read_pair(_given.cert, _given.key or _given.cert)
+        pair = read_certificate_and_key(_given.cert, _given.key or _given.cert)
         if problem := pair.outdated(datetime.now(UTC)):
             raise CertificateError("cert", problem)
     except CertificateError as error:

@@ -8,19 +8,21 @@ from typing import Final
 
 from kingbus.cli.common.output import complain
 
-START_LISTENER: Final = "`kingbus server start --admin ITS_ADMIN_URL --addr HOST:PORT --user USER`"
-JOIN_OTHERS: Final = (
+START_LISTENER_COMMAND: Final = (
+    "`kingbus server start --admin ITS_ADMIN_URL --addr HOST:PORT --user USER`"
+)
+JOIN_OTHER_MEMBERS_STEP: Final = (
     "add the other members, with empty directories and never with their old ones: "
     "`kingbus token create` here, then `kingbus join --config FILE --via ADMIN_URL --token TOKEN` "
     "on each"
 )
-LISTEN_ON_OTHERS: Final = (
-    f"start a listener on each new member, unless its configuration does: {START_LISTENER}"
+START_OTHER_LISTENERS_STEP: Final = (
+    f"start a listener on each new member, unless its configuration does: {START_LISTENER_COMMAND}"
 )
-CHECK: Final = "check the result: `kingbus doctor`"
+RUN_DOCTOR_STEP: Final = "check the result: `kingbus doctor`"
 
 
-def show_work_left(steps: Iterable[str]) -> None:
+def print_remaining_steps(steps: Iterable[str]) -> None:
     """Print the remaining steps as a numbered list. They go to stderr, because stdout may carry a
     table or JSON.
     """

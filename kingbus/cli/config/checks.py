@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kingbus.config import Config
     from kingbus.config.credentials import Credentials
 
-ARCHIVE_SECONDS_MAX: Final = 10.0
+ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
 def start_problems(config: "Config") -> Iterator[ConfigProblem]:
@@ -29,18 +29,18 @@ def start_problems(config: "Config") -> Iterator[ConfigProblem]:
     yield from secret_problems(config, os.environ)
     yield from source_problems(config)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
-        if path is not None and not (place := _nearest_existing(path)).is_dir():
+        if path is not None and not (place := _nearest_existing_path(path)).is_dir():
             yield ConfigProblem(key=key, message=f"{place} is not a directory")
 
 
-def _nearest_existing(path: Path) -> Path:
+def _nearest_existing_path(path: Path) -> Path:
     return next(each for each in (path, *path.absolute().parents) if os.path.lexists(each))
 
 
 def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
     """Yield a warning for each setting that is valid but is probably a mistake on this machine."""
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
-        place = _nearest_existing(path) if path is not None else None
+        place = _nearest_existing_path(path) if path is not None else None
         if place is not None and not os.access(place, os.W_OK | os.X_OK):
             yield f"{key}: this user cannot write to {place}; the node's user must be able to"
     room = _available_bytes(config.data_dir)
@@ -49,7 +49,9 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
             f"reserve-data-size: {format_size(config.reserve_data_size)}, but the disk of data-dir "
             f"has space for {format_size(room)}, and will be full before old files are purged"
         )
-    begins = config.initial_cluster_state == "new" and not joins and not _holds_member(config)
+    begins = (
+        config.initial_cluster_state == "new" and not joins and not _data_dir_has_member(config)
+    )
     if begins and not config.initial_cluster and not config.peer_url.address.is_loopback:
         yield (
             "initial-cluster: not given, so this node starts a new cluster by itself; for one "
@@ -76,7 +78,7 @@ def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator
         open_store(Options(config=config, credentials=credentials)).check_keys()
 
     async def check_in_time() -> None:
-        with trio.move_on_after(ARCHIVE_SECONDS_MAX):
+        with trio.move_on_after(ARCHIVE_CHECK_SECONDS_MAX):
             return await trio.to_thread.run_sync(check, abandon_on_cancel=True)
         raise StoreError(f"{archive.to} does not answer")
 
@@ -89,7 +91,7 @@ def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator
             yield f"archive.encrypt.key-file: not compared with the archive: {error}"
 
 
-def _holds_member(config: "Config") -> bool:
+def _data_dir_has_member(config: "Config") -> bool:
     from kingbus.storage.layout import IDENTITY_FILE
 
     return os.path.lexists(config.data_dir / IDENTITY_FILE)
@@ -100,7 +102,7 @@ def _available_bytes(data_dir: Path) -> int | None:
     uses. Return None if that is unknown.
     """
     try:
-        free = shutil.disk_usage(_nearest_existing(data_dir)).free
+        free = shutil.disk_usage(_nearest_existing_path(data_dir)).free
     except OSError:
         return None
     held = 0

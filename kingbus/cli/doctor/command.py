@@ -6,25 +6,25 @@ import typer
 
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_user, password
+from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, PasswordFile, TokenFile
 from kingbus.cli.common.output import complain, say, show_json
 from kingbus.cli.source.logins import TargetPasswordFile, account_of
 from kingbus.cli.status import fetch_report, findings_of, verdict_as_json
-from kingbus.health.checks.failed_requests import unanswered
+from kingbus.health.checks.failed_requests import build_node_silent_finding
 from kingbus.health.checks.finding import (
     EXIT_CODES,
     OK,
     WARNING,
     Finding,
     group_findings,
-    worst_first,
-    worst_of,
+    sort_by_severity,
+    worst_finding_level,
 )
-from kingbus.health.checks.source_logins import refused_logins, user_of
+from kingbus.health.checks.source_logins import check_refused_source_logins, format_user_name
 from kingbus.health.report import Report, attached_replicas
 from kingbus.health.status_rows import replica_names
-from kingbus.health.verdict import DOWN, Verdict, verdict_of
+from kingbus.health.verdict import DOWN, Verdict, derive_cluster_verdict
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -80,7 +80,7 @@ def doctor(
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
-    secret = _password_of(replica_user, password_file)
+    secret = _read_replica_password(replica_user, password_file)
     if user is None and target_password_file is not None:
         raise UsageError("--target-password-file is for --as")
     account = None if user is None else account_of("--as", user, target_password_file)
@@ -96,22 +96,22 @@ def doctor(
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
             raise  # The node has answered, so this is no outage: the token or --ca is wrong.
-        findings = [unanswered(admin, str(error))]
+        findings = [build_node_silent_finding(admin, str(error))]
         verdict = Verdict(status=DOWN, reason=error.explain())
     else:
-        of_logins, not_asked = _ask_source_logins(admin, token_file)
-        findings = worst_first(findings_of(report, admin, token_file, of_logins))
+        of_logins, not_asked = _check_forwarding_accounts(admin, token_file)
+        findings = sort_by_severity(findings_of(report, admin, token_file, of_logins))
         is_alone = len(report["cluster"]) == 1
         if secret is not None:
-            of_replicas, silent = _ask_replicas(
+            of_replicas, silent = _check_replica_statuses(
                 report, replica_user, secret, is_trusted=send_password
             )
-            findings = worst_first([*findings, *of_replicas])
+            findings = sort_by_severity([*findings, *of_replicas])
             not_asked += silent
         elif attached_replicas(report):
             not_asked.append({"subject": "replicas", "reason": _REPLICA_HINT})
-        verdict = verdict_of(report["cluster"], findings)
-    status = worst_of(findings)
+        verdict = derive_cluster_verdict(report["cluster"], findings)
+    status = worst_finding_level(findings)
     sites: list[Readiness] = []
     if account is not None:
         # Import the readiness checks only here, so that `kingbus doctor` without --as starts
@@ -123,13 +123,13 @@ def doctor(
         if status == OK and any(each.has_obstacles for each in sites):
             status = WARNING
     if as_json:
-        listed = [_as_json(finding) for finding in findings]
+        listed = [_finding_to_json(finding) for finding in findings]
         own = {"status": status, "findings": listed, "not_asked": not_asked}
         more = {"readiness": [readiness_as_json(each) for each in sites]} if sites else {}
         show_json(own | more | verdict_as_json(verdict, findings))
     else:
         if findings or status == OK:
-            _show(findings, is_alone=is_alone)
+            _print_findings(findings, is_alone=is_alone)
         else:
             say("WARNING the cluster has no problem now, but the site is not ready for every step")
         for site in sites:
@@ -141,7 +141,7 @@ def doctor(
         raise typer.Exit(code)
 
 
-def _password_of(user: str, file: "Path | None") -> "Secret | None":
+def _read_replica_password(user: str, file: "Path | None") -> "Secret | None":
     """Read the password of --replica-user; return None if that option is not given."""
     from kingbus.security.secrets import Secret
 
@@ -154,11 +154,11 @@ def _password_of(user: str, file: "Path | None") -> "Secret | None":
         raise UsageError(
             "--replica-user needs its password: --password-file or KINGBUS_REPLICA_PASSWORD"
         )
-    check_user("--replica-user", user, found)
+    reject_password_in_user_name("--replica-user", user, found)
     return Secret(found)
 
 
-def _ask_source_logins(
+def _check_forwarding_accounts(
     admin: str, token_file: "Path | None"
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """Return findings for the users whose --queries-as account the source refuses, and a list of
@@ -174,21 +174,21 @@ def _ask_source_logins(
         if error.status in {404, 405}:
             return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
-    return list(refused_logins(logins)), [
-        {"subject": f"--queries-as of {user_of(login)}", "reason": login["reason"]}
+    return list(check_refused_source_logins(logins)), [
+        {"subject": f"--queries-as of {format_user_name(login)}", "reason": login["reason"]}
         for login in logins
         if login["result"] == "unchecked"
     ]
 
 
-def _ask_replicas(
+def _check_replica_statuses(
     report: Report, user: str, secret: "Secret", *, is_trusted: bool
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """Query each attached replica's own status. Return the findings, and a list of the replicas
     that did not answer.
     """
     from kingbus.cli.doctor.replica_servers import ask_all
-    from kingbus.health.checks.appliers import applying, rows_from_relay
+    from kingbus.health.checks.appliers import applying, select_channels_from_relay
 
     findings: list[Finding] = []
     not_asked = []
@@ -198,11 +198,11 @@ def _ask_replicas(
         if isinstance(answer, str):
             not_asked.append({"subject": name, "reason": answer})
         else:
-            findings += applying(name, rows_from_relay(answer, report))
+            findings += applying(name, select_channels_from_relay(answer, report))
     return findings, not_asked
 
 
-def _as_json(finding: Finding) -> dict[str, str | None]:
+def _finding_to_json(finding: Finding) -> dict[str, str | None]:
     return {
         "severity": finding.level,
         "code": finding.code,
@@ -213,7 +213,7 @@ def _as_json(finding: Finding) -> dict[str, str | None]:
     }
 
 
-def _show(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
+def _print_findings(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
     if not findings:
         say("OK nothing found" + ("; a single member has no redundancy" if is_alone else ""))
     for finding in group_findings(findings):

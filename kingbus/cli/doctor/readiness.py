@@ -11,20 +11,20 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.any_member import LazyMember
 from kingbus.cli.common.output import say
 from kingbus.health.report import Report
-from kingbus.health.status_rows import sources_of
+from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.procedures.readiness.runner import (
     Readiness,
     ServerReadiness,
     check_channel,
-    examine_restart,
-    unready,
+    describe_uncheckable_channel,
+    report_crash_evidence,
 )
 from kingbus.procedures.readiness.shortfalls import Shortfall, Step
 from kingbus.servers.server import Account
-from kingbus.state.instances import SOURCE
-from kingbus.texts import for_channel
+from kingbus.state.instances import ROLE_SOURCE
+from kingbus.texts import add_channel_option
 
-_TITLES: Final = {
+_READINESS_STEP_TITLES: Final = {
     Step.RELAY: "1. a relay",
     Step.SEMI_SYNC: "2. semi-sync",
     Step.FAILOVER: "3. automatic failover",
@@ -41,14 +41,14 @@ def examine_restarts(report: Report, admin: str, token_file: Path | None, accoun
     """
     restarted = [
         (channel, row["address"])
-        for channel, source in sources_of(report).items()
+        for channel, source in receiver_status_by_channel(report).items()
         for row in source.get("instances") or ()
         if row.get("is_unexamined")
     ]
     with ExitStack() as stack:
         member = LazyMember(stack, admin, token_file)
         for channel, address in restarted:
-            examine_restart(member, channel, account, address)
+            report_crash_evidence(member, channel, account, address)
     return bool(restarted)
 
 
@@ -59,7 +59,9 @@ def ask_readiness(
     failover and undo. `report` is None if the node has not answered.
     """
     if report is None:
-        return [unready("", "the node does not answer, so the servers are unknown")]
+        return [
+            describe_uncheckable_channel("", "the node does not answer, so the servers are unknown")
+        ]
     found = []
     with ExitStack() as stack:
         member = LazyMember(stack, admin, token_file)
@@ -67,7 +69,11 @@ def ask_readiness(
             try:
                 found.append(check_channel(member, name, account, outage=outage))
             except AdminApiError as error:
-                found.append(unready(name, f"the servers could not be listed: {error}", error.hint))
+                found.append(
+                    describe_uncheckable_channel(
+                        name, f"the servers could not be listed: {error}", error.hint
+                    )
+                )
     return found
 
 
@@ -78,7 +84,7 @@ def readiness_as_json(site: Readiness) -> dict[str, Any]:
                 "step": each.step.value,
                 "is_advice": each.is_advice,
                 "problem": each.text,
-                "action": for_channel(each.action, site.channel) or None,
+                "action": add_channel_option(each.action, site.channel) or None,
             }
             for each in shortfalls
         ]
@@ -89,7 +95,7 @@ def readiness_as_json(site: Readiness) -> dict[str, Any]:
             {
                 "step": each.step.value,
                 "ready": each.is_ready,
-                "detail": for_channel(each.detail, site.channel),
+                "detail": add_channel_option(each.detail, site.channel),
             }
             for each in site.steps
         ],
@@ -111,26 +117,29 @@ def readiness_as_json(site: Readiness) -> dict[str, Any]:
 
 
 def show_readiness(site: Readiness) -> None:
-    say(*(for_channel(line, site.channel) for line in _lines(site)))
+    say(*(add_channel_option(line, site.channel) for line in _format_readiness_lines(site)))
 
 
-def _lines(site: Readiness) -> Iterator[str]:
+def _format_readiness_lines(site: Readiness) -> Iterator[str]:
     yield f"READINESS of channel {site.channel}" if site.channel else "READINESS"
-    width = max(map(len, _TITLES.values()))
+    width = max(map(len, _READINESS_STEP_TITLES.values()))
     for each in site.steps:
         word = "ready" if each.is_ready else "NOT READY"
-        yield f"{_TITLES[each.step]:<{width}}  {word}{each.detail and ': '}{each.detail}"
+        yield (
+            f"{_READINESS_STEP_TITLES[each.step]:<{width}}  "
+            f"{word}{each.detail and ': '}{each.detail}"
+        )
     if actionable := [each for each in site.shortfalls if each.action]:
-        yield from ("", "the relay", *_shortfall_lines(actionable))
+        yield from ("", "the relay", *_format_unmet_requirements(actionable))
     for server in site.servers:
-        yield from ("", *_server_lines(server))
+        yield from ("", *_format_server_readiness(server))
 
 
-def _server_lines(server: ServerReadiness) -> Iterator[str]:
+def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
     role = "candidate" if server.is_candidate else server.role
     title = f"{server.address} ({', '.join(filter(None, (role, server.version)))})"
     yield title if server.shortfalls else f"{title} lacks nothing"
-    yield from _shortfall_lines(server.shortfalls)
+    yield from _format_unmet_requirements(server.shortfalls)
     remedies = server.remedies
     if remedies.statements:
         yield "  Run there as an administrator, in one session:"
@@ -143,11 +152,11 @@ def _server_lines(server: ServerReadiness) -> Iterator[str]:
         yield f"  Remove from its command line, which overrides my.cnf: {names}"
     if remedies.restart_for:
         yield f"  Then restart it, for {', '.join(remedies.restart_for)}."
-        if server.role == SOURCE:
+        if server.role == ROLE_SOURCE:
             yield "  If a guard runs, first suspend its failover: kingbus source maintenance on"
 
 
-def _shortfall_lines(shortfalls: Sequence[Shortfall]) -> Iterator[str]:
+def _format_unmet_requirements(shortfalls: Sequence[Shortfall]) -> Iterator[str]:
     for each in sorted(shortfalls, key=lambda each: (each.is_advice, list(Step).index(each.step))):
         yield f"  {'advice for' if each.is_advice else 'BLOCKS'} {each.step}: {each.text}"
         if each.action:

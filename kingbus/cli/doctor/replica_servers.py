@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from kingbus.api_types import ReplicaData
-from kingbus.cli.common.target_tls import login_policy
+from kingbus.cli.common.target_tls import build_login_policy
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.security.secrets import Secret
@@ -24,7 +24,7 @@ from kingbus.servers.wire.clear_login import PasswordWithheldError
 
 LOGIN_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
-AT_ONCE: Final = 16
+PARALLEL_REPLICA_QUERIES: Final = 16
 NEEDS: Final = SEE_REPLICATION
 
 
@@ -34,7 +34,7 @@ def ask_all(
     """Yield each replica with the status of its replication channels, or with the reason why the
     status could not be read.
     """
-    policy = login_policy()
+    policy = build_login_policy()
 
     def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:
         if not replica["port"]:
@@ -51,20 +51,20 @@ def ask_all(
         )
         try:
             with contextlib.closing(client):
-                return _channels(client)
+                return _read_replica_status(client)
         except PasswordWithheldError as error:
             return f"{address}: {error}. {error.hint}"
         except KingbusError as error:
             return error.explain()
 
-    with ThreadPoolExecutor(AT_ONCE) as threads:
+    with ThreadPoolExecutor(PARALLEL_REPLICA_QUERIES) as threads:
         yield from zip(replicas, threads.map(ask, replicas), strict=True)
 
 
-def _channels(client: Client) -> list[ReplicaStatus]:
+def _read_replica_status(client: Client) -> list[ReplicaStatus]:
     try:
         return client.replica_status()
     except ServerRefusedError as error:
-        if error.is_denied:
+        if error.is_password_rejected:
             client.require(NEEDS)
         raise

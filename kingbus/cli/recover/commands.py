@@ -18,7 +18,7 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, 
 from kingbus.cli.common.output import complain, say, show_fields, show_json
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
-    BACKFILL_FILE,
+    BACKFILL_FILE_MESSAGE,
     After,
     Before,
     OmittedTransactions,
@@ -27,10 +27,10 @@ from kingbus.cli.recover.options import (
     TargetUrl,
     Until,
     Without,
-    WithoutConnection,
-    WithoutFrom,
-    WithoutTable,
-    WithoutTo,
+    WithoutConnectionOption,
+    WithoutFromOption,
+    WithoutTableOption,
+    WithoutToOption,
     chosen_end,
     chosen_tables,
     last_line,
@@ -38,8 +38,8 @@ from kingbus.cli.recover.options import (
 )
 from kingbus.cli.recover.undo import undo
 from kingbus.errors import KingbusError
-from kingbus.inputs.values import quoted
-from kingbus.texts import seed_command
+from kingbus.inputs.values import quote_unless_password
+from kingbus.texts import instance_seed_command
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -55,7 +55,7 @@ recover_group = typer.Typer(
     no_args_is_help=True,
 )
 
-BackupGtids = Annotated[
+BackupGtidsOption = Annotated[
     str | None,
     typer.Option(
         "--backup-gtids", help="The GTID set that the backup contains; '' for an empty server."
@@ -72,7 +72,7 @@ Listener = Annotated[
         help="HOST:PORT where the server reaches the relay (default: every member's listener).",
     ),
 ]
-LastReceived = Annotated[
+LastReceivedOption = Annotated[
     bool,
     typer.Option(
         "--last-received",
@@ -80,18 +80,18 @@ LastReceived = Annotated[
         "although the source may have committed more.",
     ),
 ]
-AcceptDependent = Annotated[
+AcceptDependentOption = Annotated[
     bool,
     typer.Option(
         "--accept-dependent",
         help="With --without: also apply later transactions that depend on what is left out.",
     ),
 ]
-ListDependent = Annotated[
+ListDependentOption = Annotated[
     bool,
     typer.Option("--list-dependent", help="List all transactions that depend on what is left out."),
 ]
-DiscardGtids = Annotated[
+DiscardGtidsOption = Annotated[
     str | None,
     typer.Option(
         "--discard-gtids",
@@ -99,12 +99,12 @@ DiscardGtids = Annotated[
     ),
 ]
 
-LISTED_MAX = 100_000
+LISTED_DEPENDENTS_MAX = 100_000
 
 
 @recover_group.command()
 def plan(
-    backup_gtids: BackupGtids = None,
+    backup_gtids: BackupGtidsOption = None,
     backup: Backup = None,
     target: TargetUrl = "",
     target_password_file: TargetPassword = None,
@@ -112,16 +112,16 @@ def plan(
     after: After = "",
     until: Until = "",
     without: Without = None,
-    without_from: WithoutFrom = None,
-    without_to: WithoutTo = None,
-    without_table: WithoutTable = None,
-    without_connection: WithoutConnection = None,
+    without_from: WithoutFromOption = None,
+    without_to: WithoutToOption = None,
+    without_table: WithoutTableOption = None,
+    without_connection: WithoutConnectionOption = None,
     only: Only = None,
-    list_dependent: ListDependent = False,
-    accept_dependent: AcceptDependent = False,
-    discard_gtids: DiscardGtids = None,
+    list_dependent: ListDependentOption = False,
+    accept_dependent: AcceptDependentOption = False,
+    discard_gtids: DiscardGtidsOption = None,
     listener: Listener = None,
-    last_received: LastReceived = False,
+    last_received: LastReceivedOption = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -139,102 +139,121 @@ def plan(
     )
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.mistakes.history import History
+    from kingbus.procedures.mistakes.history import RelayLogClient
     from kingbus.procedures.recovery import checks
     from kingbus.procedures.recovery.migrations import Migrations, read_migrations
     from kingbus.procedures.recovery.planning import (
-        PLAN_SECONDS_MAX,
-        backup_fields,
-        check_start,
-        end_fields,
-        holes_of,
-        recorded_left_out,
-        uuid_of,
+        PLAN_REQUEST_SECONDS_MAX,
+        check_start_gtids,
+        find_backup_gtid_gaps,
+        plan_fields_for_backup,
+        plan_fields_for_end,
+        recorded_skipped_gtids,
+        server_identity_of,
     )
-    from kingbus.procedures.recovery.scope import checked_scope
+    from kingbus.procedures.recovery.scope import determine_recovery_scope
     from kingbus.procedures.recovery.selection import added_tables_message
-    from kingbus.procedures.recovery.verification import wanted_by
+    from kingbus.procedures.recovery.verification import make_table_predicate
     from kingbus.procedures.recovery.warnings import (
         backup_warnings,
-        end_warnings,
         gtid_gap_warnings,
+        recovery_target_warnings,
     )
-    from kingbus.recovery.left_out import for_request, packed
-    from kingbus.recovery.plan import lacking, text_of
+    from kingbus.recovery.left_out import compress_gtid_text, encode_gtids_for_request
+    from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 
     body: PlanRecovery = {}
     if tables := chosen_tables(only):
         body["only"] = tables
     if list_dependent:
-        body["listed"] = LISTED_MAX
-    named, status = _named_backup(backup_gtids, backup, counts=False), None
+        body["listed"] = LISTED_DEPENDENTS_MAX
+    named, status = _read_backup_from_options(backup_gtids, backup, counts=False), None
     if target:
         with opened_target(target, target_password_file) as server:
             status = server.status()
     if named is not None:
-        body |= backup_fields(named) | {"tells_backup": True}
+        body |= plan_fields_for_backup(named) | {"tells_backup": True}
     elif status is not None:
-        checks.check_contents(status)
-        body["backup_gtids"] = packed(text_of(status.executed.subtract(checks.own_writes(status))))
+        checks.check_gtids_cover_data(status)
+        body["backup_gtids"] = compress_gtid_text(
+            format_gtid_set(status.executed.subtract(checks.locally_written_gtids(status)))
+        )
     else:
         raise UsageError("give the backup by one of --backup-gtids, --backup and --target")
-    addresses = [_address(text) for text in listener or []]
+    addresses = [_parse_listener_address(text) for text in listener or []]
     if addresses:
         body["listener"] = str(addresses[0])
     with (
         client(admin, token_file) as api,
         opened_target(target, target_password_file) if target else nullcontext() as restored,
     ):
-        end, behind = (end, "") if end else _end_of_log(api, channel)
+        end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
         left_out = omitted.found(api, channel, end)
-        body["without"] = for_request(left_out)
+        body["without"] = encode_gtids_for_request(left_out)
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
             return api.post_recovery_plan(
-                {**fields, **end_fields(end)}, channel=channel, seconds=PLAN_SECONDS_MAX
+                {**fields, **plan_fields_for_end(end)},
+                channel=channel,
+                seconds=PLAN_REQUEST_SECONDS_MAX,
             )
 
-        if status is not None and named is None and lacking(status.executed, left_out) != left_out:
+        if (
+            status is not None
+            and named is None
+            and find_missing_gtids(status.executed, left_out) != left_out
+        ):
             # Account for transactions that the server has already skipped. That happens if the
             # operator runs `recover plan` after `recover run`, as the warnings of `recover run`
             # advise.
-            noted = recorded_left_out(status, plan_with({**body, "without": [], "search": False}))
-            had = noted.intersect(left_out).subtract(lacking(status.executed, left_out))
-            body |= {"without": for_request(left_out.subtract(had)), "left_out": for_request(had)}
+            noted = recorded_skipped_gtids(
+                status, plan_with({**body, "without": [], "search": False})
+            )
+            had = noted.intersect(left_out).subtract(find_missing_gtids(status.executed, left_out))
+            body |= {
+                "without": encode_gtids_for_request(left_out.subtract(had)),
+                "left_out": encode_gtids_for_request(had),
+            }
         found = plan_with(body)
         start, holes = GtidSet.parse(found["from"]), GtidSet()
         if status is not None and restored is not None:
-            is_harmless = restored.has_only_emptied(checks.own_writes(status), status)
-            checks.check_against(status, found, names_backup=named is not None or is_harmless)
-            if not lacking(start, status.executed.subtract(checks.own_writes(status))):
-                check_start(api, restored, status, start, channel, is_named=named is not None)
+            is_harmless = restored.has_only_emptied(checks.locally_written_gtids(status), status)
+            checks.check_server_against_sources(
+                status, found, names_backup=named is not None or is_harmless
+            )
+            if not find_missing_gtids(
+                start, status.executed.subtract(checks.locally_written_gtids(status))
+            ):
+                check_start_gtids(api, restored, status, start, channel, is_named=named is not None)
         else:
-            holes = holes_of(api, start, channel)
-        scope = checked_scope(
+            holes = find_backup_gtid_gaps(api, start, channel)
+        scope = determine_recovery_scope(
             tables,
             found,
             plan_with,
             left_out=left_out,
             target=restored,
-            server_uuid=uuid_of(status) if status else "",
+            server_uuid=server_identity_of(status) if status else "",
             channel=channel,
         )
         if scope is not None and scope.added:
             found = plan_with({**body, "only": [*tables, *scope.added]})
         migrations = Migrations()
         if found["complete"]:
-            history = History(api, channel)
-            migrations = read_migrations(history, restored, found, left_out, wanted_by(scope))
+            history = RelayLogClient(api, channel)
+            migrations = read_migrations(
+                history, restored, found, left_out, make_table_predicate(scope)
+            )
     warnings = [*filter(None, [behind]), *backup_warnings(named, found), *gtid_gap_warnings(holes)]
     doubts = [doubt for _, doubt in (*migrations.doubts, *migrations.nulls)]
     doubts += (each.text for each in migrations.of_data if each.is_dependent)
     warnings += (f"{doubt}. `recover run` needs --accept-dependent" for doubt in doubts)
     warnings += (each.warning for each in migrations.of_data if not each.is_dependent)
     warnings += scope.warnings if scope else []
-    warnings += end_warnings({**found, "certain": True})
+    warnings += recovery_target_warnings({**found, "certain": True})
     if scope is not None and scope.added:
         complain(f"kingbus: {added_tables_message(scope.added)}")
-    show_json(found) if as_json else _show(found, left_out)
+    show_json(found) if as_json else _print_recovery_plan(found, left_out)
     for warning in warnings:
         complain(f"kingbus: warning: {warning}")
     if not found["complete"]:
@@ -253,17 +272,17 @@ def run(
     after: After = "",
     until: Until = "",
     without: Without = None,
-    without_from: WithoutFrom = None,
-    without_to: WithoutTo = None,
-    without_table: WithoutTable = None,
-    without_connection: WithoutConnection = None,
+    without_from: WithoutFromOption = None,
+    without_to: WithoutToOption = None,
+    without_table: WithoutTableOption = None,
+    without_connection: WithoutConnectionOption = None,
     only: Only = None,
-    backup_gtids: BackupGtids = None,
+    backup_gtids: BackupGtidsOption = None,
     backup: Backup = None,
-    accept_dependent: AcceptDependent = False,
-    discard_gtids: DiscardGtids = None,
+    accept_dependent: AcceptDependentOption = False,
+    discard_gtids: DiscardGtidsOption = None,
     listener: Listener = None,
-    last_received: LastReceived = False,
+    last_received: LastReceivedOption = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -290,20 +309,22 @@ def run(
         end=end,
         left_out=omitted.named,
         only=chosen_tables(only),
-        backup=_named_backup(backup_gtids, backup, counts=True),
-        discarded=None if discard_gtids is None else _gtids(discard_gtids, "--discard-gtids"),
+        backup=_read_backup_from_options(backup_gtids, backup, counts=True),
+        discarded=None
+        if discard_gtids is None
+        else _parse_gtid_set_option(discard_gtids, "--discard-gtids"),
         accepts_dependent=accept_dependent,
         channel=channel,
-        addresses=[_address(text) for text in listener or []],
+        addresses=[_parse_listener_address(text) for text in listener or []],
         last_received=last_received,
     )
     with (
-        _refusal_as_json() if as_json else nullcontext(),
+        _print_failure_as_json() if as_json else nullcontext(),
         client(admin, token_file) as api,
         opened_target(target, target_password_file) as server,
         showing() as shown,
     ):
-        end, behind = (end, "") if end else _end_of_log(api, channel)
+        end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
         options = replace(options, end=end, left_out=omitted.found(api, channel, end))
         if until:
             moment = datetime.fromisoformat(end["until"] or "")
@@ -322,7 +343,7 @@ def run(
                 f"Until then {server.address} may continue to replicate, up to that end"
             )
             raise
-        copying = _copy_back_lines(api, channel, server, recovery, options.only)
+        copying = _copy_back_instructions(api, channel, server, recovery, options.only)
     if behind:
         behind += (
             ". Once it has caught up, repeat the command with this as the backup: "
@@ -348,7 +369,7 @@ def run(
 
 
 @contextmanager
-def _refusal_as_json() -> Iterator[None]:
+def _print_failure_as_json() -> Iterator[None]:
     """Print a JSON result with the reason if the recovery fails, so that --json always prints an
     object.
     """
@@ -359,7 +380,7 @@ def _refusal_as_json() -> Iterator[None]:
         raise
 
 
-def _copy_back_lines(
+def _copy_back_instructions(
     api: "AdminClient", channel: str, server: "Target", recovery: "Recovery", only: Sequence[str]
 ) -> list[str]:
     """Return the lines that explain how to copy the tables of --only back to the source, with any
@@ -367,7 +388,7 @@ def _copy_back_lines(
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.copy_back import cautions, commands, new_names
+    from kingbus.procedures.recovery.copy_back import cautions, commands, select_renames_to_follow
     from kingbus.procedures.recovery.evidence import some
 
     of_names = [f"Caution: {text}" for text in recovery.cautions]
@@ -378,7 +399,10 @@ def _copy_back_lines(
     with suppress(AdminApiError, ValueError):
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
-    tables, followed = recovery.wanted, new_names(recovery.renamed, recovery.wanted, only)
+    tables, followed = (
+        recovery.wanted,
+        select_renames_to_follow(recovery.renamed, recovery.wanted, only),
+    )
     others = {old: new for old, new in recovery.renamed.items() if old not in followed}
     names = some([str(followed.get(table, table)) for table in tables])
     return [
@@ -406,10 +430,10 @@ def _show_result(
 ) -> None:
     """Print the result, with the warnings at the end, where they are most likely to be read."""
     from kingbus.recovery.left_out import named
-    from kingbus.texts import plain
+    from kingbus.texts import escape_and_truncate
 
     names = named(recovery.planner.left_out)
-    part = f" for {plain(','.join(only), 500)} only" if only else ""
+    part = f" for {escape_and_truncate(','.join(only), 500)} only" if only else ""
     say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
         say(f"without the changes of {names},")
@@ -417,26 +441,26 @@ def _show_result(
         say(f"with {names} left out,")
     say(f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica.")
     if done["from"]:
-        _show_compared(recovery)
+        _print_comparison_summary(recovery)
     if only:
-        _show_tables(recovery)
+        _print_recovered_tables(recovery)
     else:
         say("Compare your data, then copy back what was lost, or let applications use this server.")
     if names:
         say("The log does not show what applications did or omitted because of the mistake.")
     if names and not only:
         say("If it becomes the source, rebuild all replicas from it: they have what was left out,")
-        say(f"and their GTID sets do not show it. Use `{seed_command()} --from SOURCE`.")
+        say(f"and their GTID sets do not show it. Use `{instance_seed_command()} --from SOURCE`.")
     if copying:
         say(*copying)
     for warning in warnings:
         say(f"Warning: {warning}")
     if recovery.verification.backfill_file:
-        say(BACKFILL_FILE.format(recovery.verification.backfill_file))
+        say(BACKFILL_FILE_MESSAGE.format(recovery.verification.backfill_file))
     say(last_line(warnings))
 
 
-def _show_compared(recovery: "Recovery") -> None:
+def _print_comparison_summary(recovery: "Recovery") -> None:
     samples = (
         (recovery.verification.at_start, "at the start"),
         (recovery.verification.at_end, "at the end"),
@@ -449,7 +473,7 @@ def _show_compared(recovery: "Recovery") -> None:
         say("That takes a dump of mysqldump or mariadb-dump, named with --backup.")
 
 
-def _show_tables(recovery: "Recovery") -> None:
+def _print_recovered_tables(recovery: "Recovery") -> None:
     from kingbus.procedures.recovery.evidence import some
 
     say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
@@ -464,7 +488,7 @@ recover_group.command("list")(recoveries.list_recoveries)
 recover_group.command()(recoveries.remove)
 
 
-def _end_of_log(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
+def _fetch_last_transaction(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     """Return the log's last transaction as the end point, for a recovery that only omits
     transactions.
 
@@ -486,7 +510,7 @@ def _end_of_log(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     return {"after": newest}, behind
 
 
-def _gtids(text: str, option: str) -> "GtidSet":
+def _parse_gtid_set_option(text: str, option: str) -> "GtidSet":
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
     try:
@@ -495,16 +519,18 @@ def _gtids(text: str, option: str) -> "GtidSet":
         raise UsageError(f"{option}: {error}") from error
 
 
-def _address(text: str) -> "Address":
-    from kingbus.inputs.addresses import LISTENER_PORT, Address
+def _parse_listener_address(text: str) -> "Address":
+    from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, Address
 
     try:
-        return Address.entered(text, port=LISTENER_PORT)
+        return Address.entered(text, port=DEFAULT_LISTENER_PORT)
     except ValueError as error:
-        raise UsageError(f"--listener: {quoted(text)} {error}") from None
+        raise UsageError(f"--listener: {quote_unless_password(text)} {error}") from None
 
 
-def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "BackupState | None":
+def _read_backup_from_options(
+    gtids: str | None, backup: Path | None, *, counts: bool
+) -> "BackupState | None":
     """Return the backup's state from --backup-gtids or --backup; None if neither option is
     given.
     """
@@ -513,19 +539,19 @@ def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "B
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
     if gtids is not None:
-        return BackupState(gtids=_gtids(gtids, "--backup-gtids"))
+        return BackupState(gtids=_parse_gtid_set_option(gtids, "--backup-gtids"))
     return read_backup(backup, counts=counts) if backup is not None else None
 
 
-def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
+def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.recovery.warnings import dependents_of
+    from kingbus.procedures.recovery.warnings import dependent_gtids_of_plan
     from kingbus.recovery.left_out import named
-    from kingbus.texts import plain
+    from kingbus.texts import escape_and_truncate
 
     if not left_out:
         return
-    dependent = dependents_of(plan).count()
+    dependent = dependent_gtids_of_plan(plan).count()
     doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
     say("", f"Left out: {named(left_out)}.")
     also = f"; that may have another result: {doubtful:,}" if doubtful else ""
@@ -533,7 +559,7 @@ def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
     listed = {transaction["gtid"]: transaction for some in later for transaction in some}
     for transaction in listed.values():
-        tables = ", ".join(map(plain, transaction["tables"]))
+        tables = ", ".join(map(escape_and_truncate, transaction["tables"]))
         if transaction.get("is_doubtful"):
             tables += "  (may)"
         say(f"  {transaction['time']}  {transaction['gtid']}  {transaction['kind']}  {tables}")
@@ -544,7 +570,7 @@ def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
         say("unless it is given --accept-dependent; a recovery by hand applies them.")
 
 
-def _show(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
+def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     """Show the plan: the result first, then the statements to use instead of `recover run`."""
     from kingbus.procedures.recovery.checks import uncertain_end_error
 
@@ -564,7 +590,7 @@ def _show(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     if plan["complete"]:
         del fields["missing"]
     show_fields(fields)
-    _show_left_out(plan, left_out)
+    _print_omitted_transactions(plan, left_out)
     error = uncertain_end_error(plan)
     if error is not None:
         say("", f"Uncertain: {error}. To do: {error.hint}.")

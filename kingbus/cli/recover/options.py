@@ -12,11 +12,11 @@ import typer
 from kingbus.api_types import BeginRecovery
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import moment_of, password
+from kingbus.cli.common.option_values import parse_time_option, password
 from kingbus.cli.common.output import complain
-from kingbus.cli.common.selection import conditions, named_transactions, summary_lines
-from kingbus.cli.common.server_url import SERVER_URL, server_url
-from kingbus.cli.common.target_tls import login_policy
+from kingbus.cli.common.selection import conditions, format_selection_summary, parse_gtid_arguments
+from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
+from kingbus.cli.common.target_tls import build_login_policy
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.texts import counted
@@ -40,7 +40,7 @@ Without = Annotated[
         "rest; may be repeated.",
     ),
 ]
-WithoutFrom = Annotated[
+WithoutFromOption = Annotated[
     str | None,
     typer.Option(
         "--without-from",
@@ -48,14 +48,14 @@ WithoutFrom = Annotated[
         "is combined with --without-to, --without-table and --without-connection.",
     ),
 ]
-WithoutTo = Annotated[
+WithoutToOption = Annotated[
     str | None, typer.Option("--without-to", help="Like --to of `binlog find`; see --without-from.")
 ]
-WithoutTable = Annotated[
+WithoutTableOption = Annotated[
     str | None,
     typer.Option("--without-table", help="Like --table of `binlog find`; see --without-from."),
 ]
-WithoutConnection = Annotated[
+WithoutConnectionOption = Annotated[
     int | None,
     typer.Option(
         "--without-connection",
@@ -71,7 +71,9 @@ Only = Annotated[
         help="Apply only these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'; may be repeated.",
     ),
 ]
-TargetUrl = Annotated[str, typer.Option("--target", help=f"The restored server: {SERVER_URL}.")]
+TargetUrl = Annotated[
+    str, typer.Option("--target", help=f"The restored server: {SERVER_URL_FORMAT_TEXT}.")
+]
 TargetPassword = Annotated[
     Path | None,
     typer.Option(
@@ -86,7 +88,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
     """Yield the restored server that --target names, and close its connection afterwards. The
     connection is opened on first use.
     """
-    _, user, address = server_url(
+    _, user, address = parse_server_url(
         url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
     from kingbus.inputs.addresses import Address
@@ -94,7 +96,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
     from kingbus.security.secrets import Secret
 
     secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    server = Target(Address.parse(address), user=user, password=secret, policy=login_policy())
+    server = Target(Address.parse(address), user=user, password=secret, policy=build_login_policy())
     try:
         yield server
     finally:
@@ -123,14 +125,14 @@ def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False)
     if count != 1:
         raise UsageError("give the end by one of --before GTID, --after GTID and --until TIME")
     if until:
-        return {"until": moment_of("--until", until).isoformat()}
+        return {"until": parse_time_option("--until", until).isoformat()}
     one_gtid(before or after, "--before" if before else "--after")
     return {"before": before} if before else {"after": after}
 
 
 def left_out_by(without: list[str]) -> "GtidSet":
     """Parse the GTIDs and GTID sets of --without into one set."""
-    return named_transactions(without, "--without")
+    return parse_gtid_arguments(without, "--without")
 
 
 class OmittedTransactions:
@@ -161,7 +163,7 @@ class OmittedTransactions:
         if not self._conditions:
             return self.named
         from kingbus.binlog.gtid import GtidSet
-        from kingbus.procedures.mistakes.log.found import gtids_of
+        from kingbus.procedures.mistakes.log.found import gtid_set_of_transactions
         from kingbus.procedures.mistakes.selection import Selection, select
         from kingbus.search.question import transactions
 
@@ -176,28 +178,28 @@ class OmittedTransactions:
         try:
             selected = select(api, channel, selection, summary)
         finally:
-            for line in summary_lines(summary):
+            for line in format_selection_summary(summary):
                 complain(line)
         if summary.xa:
             raise KingbusError(
                 "the selection has XA transactions, whose XA COMMIT is a transaction of its own",
                 hint="name both parts of each with --without GTID",
             )
-        return self.named.union(gtids_of(selected))
+        return self.named.union(gtid_set_of_transactions(selected))
 
 
 def one_gtid(text: str, option: str) -> "GtidSet":
     """Parse an option's value as the GTID of exactly one transaction. Raises UsageError."""
     from kingbus.binlog.gtid import MalformedGtidSetError
-    from kingbus.recovery.plan import one_transaction
+    from kingbus.recovery.plan import parse_single_gtid
 
     try:
-        return one_transaction(text)
+        return parse_single_gtid(text)
     except MalformedGtidSetError as error:
         raise UsageError(f"{option}: {error}") from error
 
 
-BACKFILL_FILE = "The keys of the rows that may need those later changes again are in {}"
+BACKFILL_FILE_MESSAGE = "The keys of the rows that may need those later changes again are in {}"
 
 
 def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:

@@ -10,7 +10,7 @@ from kingbus.cli.common.output import complain
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.procedures.progress import Progress
 
-LINE_SECONDS: Final = 10.0
+PROGRESS_LINE_SECONDS: Final = 10.0
 
 
 @contextmanager
@@ -19,7 +19,7 @@ def showing() -> Iterator[Callable[[Progress], None]]:
     periodic lines.
     """
     if not sys.stderr.isatty():
-        yield _lines()
+        yield _make_progress_line_printer()
         return
     with progress_bar("attaching", counts_bytes=False) as update:
         yield lambda progress: update(
@@ -27,13 +27,13 @@ def showing() -> Iterator[Callable[[Progress], None]]:
         )
 
 
-def _lines() -> Callable[[Progress], None]:
+def _make_progress_line_printer() -> Callable[[Progress], None]:
     begun = last = time.monotonic()
 
     def show(progress: Progress) -> None:
         nonlocal last
         now = time.monotonic()
-        if now - last >= LINE_SECONDS:
+        if now - last >= PROGRESS_LINE_SECONDS:
             last = now
             left = progress.seconds_left(now - begun)
             complain(f"kingbus: {progress}" + (f", {left} s left" if left is not None else ""))

@@ -20,16 +20,16 @@ from kingbus.cli.recover.options import (
     TargetUrl,
     Until,
     Without,
-    WithoutConnection,
-    WithoutFrom,
-    WithoutTable,
-    WithoutTo,
+    WithoutConnectionOption,
+    WithoutFromOption,
+    WithoutTableOption,
+    WithoutToOption,
     chosen_end,
     chosen_tables,
     opened_target,
 )
 
-COLUMNS = {
+RECOVERY_TABLE_COLUMNS = {
     "name": "NAME",
     "time": "ENDS AT",
     "file": "FILE",
@@ -47,10 +47,10 @@ def begin(
     after: After = "",
     until: Until = "",
     without: Without = None,
-    without_from: WithoutFrom = None,
-    without_to: WithoutTo = None,
-    without_table: WithoutTable = None,
-    without_connection: WithoutConnection = None,
+    without_from: WithoutFromOption = None,
+    without_to: WithoutToOption = None,
+    without_table: WithoutTableOption = None,
+    without_connection: WithoutConnectionOption = None,
     only: Only = None,
     target: TargetUrl = "",
     target_password_file: TargetPassword = None,
@@ -83,50 +83,52 @@ def begin(
             "--only needs --target, to check the patterns and the foreign keys",
             hint="if the server cannot be reached from here, add --unchecked",
         )
-    from kingbus.binlog.gtid import each_gtid
+    from kingbus.binlog.gtid import iter_gtid_strings
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.checks import own_writes, uncertain_end_error
+    from kingbus.procedures.recovery.checks import locally_written_gtids, uncertain_end_error
     from kingbus.procedures.recovery.planning import (
-        PLAN_SECONDS_MAX,
-        check_start,
-        end_fields,
-        uuid_of,
+        PLAN_REQUEST_SECONDS_MAX,
+        check_start_gtids,
+        plan_fields_for_end,
+        server_identity_of,
     )
-    from kingbus.procedures.recovery.scope import check_for_attaching
-    from kingbus.procedures.recovery.warnings import of_left_out
-    from kingbus.recovery.left_out import for_request
+    from kingbus.procedures.recovery.scope import check_scope_for_manual_attach
+    from kingbus.procedures.recovery.warnings import skipped_transaction_warnings
+    from kingbus.recovery.left_out import encode_gtids_for_request
     from kingbus.servers.dialect import HOST, Dialect
-    from kingbus.texts import plain
+    from kingbus.texts import escape_and_truncate
 
     warnings = [_UNCHECKED_WARNING] if tables else []
     with client(admin, token_file) as api:
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
             return api.post_recovery_plan(
-                {**fields, **end_fields(end)}, channel=channel, seconds=PLAN_SECONDS_MAX
+                {**fields, **plan_fields_for_end(end)},
+                channel=channel,
+                seconds=PLAN_REQUEST_SECONDS_MAX,
             )
 
         if target:
             with opened_target(target, target_password_file) as server:
                 status = server.status()
-                warnings = check_for_attaching(
+                warnings = check_scope_for_manual_attach(
                     tables,
                     plan_with,
                     target=server,
                     status=status,
-                    server_uuid=uuid_of(status),
+                    server_uuid=server_identity_of(status),
                     channel=channel,
                 )
-                start = status.executed.subtract(own_writes(status))
-                check_start(api, server, status, start, channel)
+                start = status.executed.subtract(locally_written_gtids(status))
+                check_start_gtids(api, server, status, start, channel)
         source = api.get_binlog_server_nodes(channel=channel)
         dialect = Dialect.of(source["flavor"], source["version"])
         if left_out := omitted.found(api, channel, end):
-            end["without"] = for_request(left_out)
-            warnings += of_left_out(plan_with({"backup_gtids": ""}))
+            end["without"] = encode_gtids_for_request(left_out)
+            warnings += skipped_transaction_warnings(plan_with({"backup_gtids": ""}))
             if dialect.is_mariadb:
                 end["empties"] = True
-        recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_SECONDS_MAX)
+        recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
     if error := uncertain_end_error(recovery):
         complain(f"kingbus: {error}")
     for warning in warnings:
@@ -134,8 +136,8 @@ def begin(
     if as_json:
         show_json(recovery)
         return
-    for gtid in () if dialect.is_mariadb else each_gtid(left_out):
-        say(" ".join(f"{statement};" for statement in dialect.leave_out(gtid)))
+    for gtid in () if dialect.is_mariadb else iter_gtid_strings(left_out):
+        say(" ".join(f"{statement};" for statement in dialect.exclude_shadow_tables(gtid)))
     host, port = HOST, 3306
     if recovery["addresses"]:
         node = Address.parse(recovery["addresses"][0])
@@ -143,7 +145,8 @@ def begin(
     say(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
     say(f"{dialect.start};")
     complain(
-        f"kingbus: the log ends with {plain(recovery['end']['gtid_set'], 500)}; when the server "
+        "kingbus: the log ends with "
+        f"{escape_and_truncate(recovery['end']['gtid_set'], 500)}; when the server "
         f"has that: {dialect.stop}; {dialect.detach}"
     )
 
@@ -158,7 +161,7 @@ def list_recoveries(
     with client(admin, token_file) as api:
         found = api.get_recoveries()
     show_json(found) if as_json else show_table(
-        [{**recovery, **recovery["end"]} for recovery in found], COLUMNS
+        [{**recovery, **recovery["end"]} for recovery in found], RECOVERY_TABLE_COLUMNS
     )
 
 

@@ -21,24 +21,24 @@ from kingbus.cli.common.selection import (
     Table,
     Until,
     conditions,
-    named_transactions,
-    summary_lines,
+    format_selection_summary,
+    parse_gtid_arguments,
 )
-from kingbus.cli.common.server_url import SERVER_URL, server_url
-from kingbus.cli.common.target_tls import login_policy
-from kingbus.cli.common.trust import given_options
-from kingbus.cli.recover.options import BACKFILL_FILE, last_line
+from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
+from kingbus.cli.common.target_tls import build_login_policy
+from kingbus.cli.common.trust import current_https_options
+from kingbus.cli.recover.options import BACKFILL_FILE_MESSAGE, last_line
 from kingbus.errors import KingbusError
-from kingbus.procedures.undo.reports import UndoReport, rows_text
-from kingbus.texts import shell_words
+from kingbus.procedures.undo.reports import UndoReport, format_row_count
+from kingbus.texts import quote_shell_words
 
 if TYPE_CHECKING:
-    from kingbus.procedures.mistakes.history import History
+    from kingbus.procedures.mistakes.history import RelayLogClient
     from kingbus.procedures.undo.runner import Undo
 
 _UNKNOWN_OUTCOME_TEXT: Final = "It is unknown whether the undo was committed: repeat the command."
 
-_COLUMNS = {
+_UNDO_TABLE_COLUMNS = {
     "table": "TABLE",
     "insert": "BRING BACK",
     "delete": "REMOVE",
@@ -50,7 +50,10 @@ _COLUMNS = {
 
 def undo(
     target: Annotated[
-        str, typer.Option("--target", help=f"The server that applications write to: {SERVER_URL}.")
+        str,
+        typer.Option(
+            "--target", help=f"The server that applications write to: {SERVER_URL_FORMAT_TEXT}."
+        ),
     ],
     gtids: Annotated[
         list[str] | None,
@@ -126,7 +129,7 @@ def undo(
     and connection. Without --apply it only reads. If it refuses, it changes nothing and exits with
     1.
     """
-    _, user, address = server_url(
+    _, user, address = parse_server_url(
         target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
     given = conditions(since, until, table, connection)
@@ -134,16 +137,16 @@ def undo(
         raise UsageError(
             "name the transactions: by GTID, or by --from, --to, --table or --connection"
         )
-    named = named_transactions(gtids, "GTID") if gtids else None
+    named = parse_gtid_arguments(gtids, "GTID") if gtids else None
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT
-    from kingbus.procedures.mistakes.history import History
+    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_OPTION
+    from kingbus.procedures.mistakes.history import RelayLogClient
     from kingbus.procedures.mistakes.selection import Selection
     from kingbus.procedures.undo.hazards import (
-        ACCEPT_CASCADES,
-        ASSUME_UNALTERED,
-        RUN_TRIGGERS,
-        VALUES_ONLY,
+        ACCEPT_CASCADES_OPTION,
+        ASSUME_UNALTERED_OPTION,
+        RUN_TRIGGERS_OPTION,
+        VALUES_ONLY_OPTION,
     )
     from kingbus.procedures.undo.plans import UndoOptions
     from kingbus.procedures.undo.runner import Undo
@@ -151,11 +154,11 @@ def undo(
     from kingbus.security.secrets import Secret
 
     accepts = {
-        RUN_TRIGGERS: run_triggers,
-        ACCEPT_CASCADES: accept_cascades,
-        ASSUME_UNALTERED: assume_unaltered,
-        VALUES_ONLY: values_only,
-        ACCEPT_DEPENDENT: accept_dependent,
+        RUN_TRIGGERS_OPTION: run_triggers,
+        ACCEPT_CASCADES_OPTION: accept_cascades,
+        ASSUME_UNALTERED_OPTION: assume_unaltered,
+        VALUES_ONLY_OPTION: values_only,
+        ACCEPT_DEPENDENT_OPTION: accept_dependent,
     }
     options = UndoOptions(
         selection=Selection(gtids=named, conditions=given),
@@ -165,7 +168,7 @@ def undo(
         limit=limit,
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    report, policy = UndoReport(target=address), login_policy()
+    report, policy = UndoReport(target=address), build_login_policy()
     shown: set[str] = set()
 
     def warn() -> None:
@@ -177,14 +180,14 @@ def undo(
         sys.stdout.flush()
 
     with client(admin, token_file) as api:
-        history = History(api, channel)
+        history = RelayLogClient(api, channel)
         # Query the relay first, so that a wrong node or channel is detected before logging in to
         # the source.
         history.received()
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
             work = Undo(session, options, report, warn)
-            needs_backup = _perform(work, history, report, as_json=as_json)
+            needs_backup = _prepare_and_run_undo(work, history, report, as_json=as_json)
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
         # For MariaDB the suggested command must name the backup, because loading a MariaDB dump
@@ -196,11 +199,11 @@ def undo(
         words += policy.options()
         if is_chosen(admin):
             words += ["--admin", admin]
-        for option, path in {"--token-file": token_file, **given_options()}.items():
+        for option, path in {"--token-file": token_file, **current_https_options()}.items():
             if path:
                 words += [option, str(path)]
-        report.instead = f"kingbus recover run {shell_words(words)}"
-    show_json(asdict(report)) if as_json else _show(report, warn)
+        report.instead = f"kingbus recover run {quote_shell_words(words)}"
+    show_json(asdict(report)) if as_json else _print_undo_report(report, warn)
     if report.refused:
         sys.stdout.flush()
         complain(f"kingbus: {report.refused}")
@@ -211,7 +214,9 @@ def undo(
         raise typer.Exit(1)
 
 
-def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: bool) -> bool:
+def _prepare_and_run_undo(
+    work: "Undo", history: "RelayLogClient", report: UndoReport, *, as_json: bool
+) -> bool:
     """Prepare and run the undo, recording any refusal in the report. Return whether the user should
     restore a backup instead.
     """
@@ -232,7 +237,7 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
             # refusal.
             finally:
                 if not as_json:
-                    say(*summary_lines(report.selection))
+                    say(*format_selection_summary(report.selection))
             if not as_json:
                 say(*(f"Note: {note}" for note in report.triggers + report.cascades + report.notes))
                 sys.stdout.flush()
@@ -254,9 +259,9 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
     return False
 
 
-def _show(report: UndoReport, warn: Callable[[], None]) -> None:
-    _show_rows(report)
-    say(*report.later_work())
+def _print_undo_report(report: UndoReport, warn: Callable[[], None]) -> None:
+    _print_affected_rows(report)
+    say(*report.describe_later_writes())
     warn()
     say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
     if report.refused:
@@ -264,13 +269,13 @@ def _show(report: UndoReport, warn: Callable[[], None]) -> None:
     if report.skipped_file:
         say(f"The former values of the skipped rows are in {report.skipped_file}")
     if report.backfill_file:
-        say(BACKFILL_FILE.format(report.backfill_file))
-    rows = f"{rows_text(report.planned)} on {report.target}"
-    skipped = f", skipping {rows_text(report.differing)}" if report.differing else ""
+        say(BACKFILL_FILE_MESSAGE.format(report.backfill_file))
+    rows = f"{format_row_count(report.planned)} on {report.target}"
+    skipped = f", skipping {format_row_count(report.differing)}" if report.differing else ""
     if report.applied:
         say(f"Undone: {rows}{skipped}.")
     elif report.planned:
-        locked = rows_text(report.rows_to_lock or 0)
+        locked = format_row_count(report.rows_to_lock or 0)
         say(f"--apply will lock {locked} until it commits, and any rows that they refer to.")
         say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
     else:
@@ -279,10 +284,14 @@ def _show(report: UndoReport, warn: Callable[[], None]) -> None:
     say(last_line(report.warnings, skipped=report.differing, verb="would be" if is_dry else "is"))
 
 
-def _show_rows(report: UndoReport) -> None:
+def _print_affected_rows(report: UndoReport) -> None:
     if report.tables:
         show_table(
-            [{name: getattr(table, name) for name in _COLUMNS} for table in report.tables], _COLUMNS
+            [
+                {name: getattr(table, name) for name in _UNDO_TABLE_COLUMNS}
+                for table in report.tables
+            ],
+            _UNDO_TABLE_COLUMNS,
         )
     if report.differing:
         say("Changed since the mistake:")

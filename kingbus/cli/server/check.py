@@ -9,15 +9,15 @@ from urllib.parse import urlsplit
 from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import MemberStatusData
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_user
-from kingbus.cli.common.output import of_channel, say, show_table
+from kingbus.cli.common.option_values import reject_password_in_user_name
+from kingbus.cli.common.output import format_channel_suffix, say, show_table
 from kingbus.cli.server.probe import Login, Probe
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.servers.wire.driver import bare_context
+from kingbus.servers.wire.driver import create_bare_tls_context
 
-_COLUMNS: Final = {
+_LISTENER_RESULT_COLUMNS: Final = {
     "member": "MEMBER",
     "listener": "LISTENER",
     "result": "RESULT",
@@ -54,12 +54,12 @@ def login_of(
     """Build the credentials and TLS context with which the listeners are probed. Raises UsageError
     for invalid options.
     """
-    check_user("--user", user, password)
+    reject_password_in_user_name("--user", user, password)
     if key is not None and cert is None:
         raise UsageError("--ssl-key needs --ssl-cert")
     mode = "verify-identity" if ca else "required" if cert else "preferred"
     tls = TlsOptions(mode=mode, ca=str(ca or ""))
-    context = bare_context(tls)
+    context = create_bare_tls_context(tls)
     try:
         if ca is not None:
             context.load_verify_locations(ca)
@@ -84,7 +84,7 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
     newest = api.get_binlog_server_newest(channel=channel)
     probes: dict[str, Probe] = {}
     nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
-    if channel and not nodes and _is_bound(api, login.user, channel):
+    if channel and not nodes and _is_user_bound_to_channel(api, login.user, channel):
         nodes = api.get_binlog_server_nodes()["nodes"]
     for node in nodes:
         address = Address(host=node["host"], port=node["port"])
@@ -93,9 +93,9 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         if address.is_wildcard:
             address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
         probes[node["name"]] = Probe(address, login, newest, seconds)
-    _run_all(list(probes.values()), seconds)
+    _run_probes_in_parallel(list(probes.values()), seconds)
 
-    rows = [_listener_result(member, probes.get(member["name"])) for member in members]
+    rows = [_build_listener_result(member, probes.get(member["name"])) for member in members]
     errors = [
         f"{row['member']}: {row['failed_step']}: {row['error']}"
         for row in rows
@@ -103,7 +103,8 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
     ]
     if not any(row["listener"] for row in rows):
         errors.append(
-            f"no node listens for replicas{of_channel(channel)}; see kingbus server start"
+            f"no node listens for replicas{format_channel_suffix(channel)}; "
+            "see kingbus server start"
         )
     if not newest["is_current"]:
         errors.append("no leader confirms which transaction is the newest; see kingbus status")
@@ -123,7 +124,7 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
     return Report(ok=not errors, channel=channel, members=rows, errors=errors, notes=notes)
 
 
-def _is_bound(api: AdminClient, user: str, channel: str) -> bool:
+def _is_user_bound_to_channel(api: AdminClient, user: str, channel: str) -> bool:
     """Return whether the user is bound to this channel, and so reaches it through the default
     channel's listeners.
     """
@@ -131,7 +132,7 @@ def _is_bound(api: AdminClient, user: str, channel: str) -> bool:
     return any((each["name"], each["channel"]) == (user, channel) for each in users)
 
 
-def _run_all(probes: list[Probe], seconds: float) -> None:
+def _run_probes_in_parallel(probes: list[Probe], seconds: float) -> None:
     """Run the probes in parallel threads for up to `seconds`. A probe that is still running is
     abandoned, and ends with the process.
     """
@@ -143,7 +144,7 @@ def _run_all(probes: list[Probe], seconds: float) -> None:
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
-def _listener_result(member: MemberStatusData, probe: Probe | None) -> ListenerResult:
+def _build_listener_result(member: MemberStatusData, probe: Probe | None) -> ListenerResult:
     error, step = (probe.error, probe.step) if probe else (None, None)
     if error is None and not member["isUp"]:
         error, step = member["problem"] or "it is down", "member"
@@ -161,5 +162,5 @@ def _listener_result(member: MemberStatusData, probe: Probe | None) -> ListenerR
 
 
 def show_report(report: Report) -> None:
-    show_table(report["members"], _COLUMNS)
+    show_table(report["members"], _LISTENER_RESULT_COLUMNS)
     say(*report["errors"], *report["notes"])

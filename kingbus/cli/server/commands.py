@@ -9,7 +9,7 @@ from kingbus.api_types import ReplicaData, StartServer
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.descriptions import listener_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import password, seconds_of
+from kingbus.cli.common.option_values import parse_duration_option, password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     Admin,
@@ -20,13 +20,13 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import (
     complain,
-    of_channel,
+    format_channel_suffix,
     say,
     show_fields,
     show_json,
     show_table,
 )
-from kingbus.texts import sql_string
+from kingbus.texts import quote_sql_string
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -37,7 +37,7 @@ server_group = typer.Typer(
     no_args_is_help=True,
 )
 
-CHECK_SECONDS_MAX = 3600
+CHECK_TIMEOUT_SECONDS_MAX = 3600
 
 _REPLICA_COLUMNS = {
     "uuid": "REPLICA",
@@ -72,14 +72,14 @@ def start(
 
     The password is in --password-file or KINGBUS_SERVER_PASSWORD.
     """
-    found = _password(password_file)
+    found = _read_required_password(password_file)
     with client(admin, token_file, asks_others=False) as api:
         body: StartServer = {"addr": addr, "user": user, "password": found}
         before = api.get_binlog_server_status(channel=channel)["user"]
         if admin_user or (admin_user is None and before == user and _is_listener_admin(api, user)):
             body["admin"] = True
         api.put_binlog_server_start(body, channel=channel)
-        say(f"the node at {api.url} listens on {addr} for replicas{of_channel(channel)}")
+        say(f"the node at {api.url} listens on {addr} for replicas{format_channel_suffix(channel)}")
         if _is_cluster_user(api, user):
             complain(
                 f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
@@ -88,15 +88,16 @@ def start(
     if before not in {"", user}:
         complain(
             f"kingbus: {before!r} may still log in. "
-            f"When no replica uses it any longer, remove it in SQL: DROP USER {sql_string(before)}"
+            "When no replica uses it any longer, remove it in "
+            f"SQL: DROP USER {quote_sql_string(before)}"
         )
-    from kingbus.accounts.users import password_warning
+    from kingbus.accounts.users import long_password_warning
 
-    if warning := password_warning(user, found):
+    if warning := long_password_warning(user, found):
         complain(f"kingbus: warning: {warning}")
 
 
-def _password(file: Path | None) -> str:
+def _read_required_password(file: Path | None) -> str:
     found = password(file, "KINGBUS_SERVER_PASSWORD")
     if found is None:
         raise UsageError("a password is needed: --password-file or KINGBUS_SERVER_PASSWORD")
@@ -141,7 +142,7 @@ def stop(
     """Stop listening for replicas, and end their dumps."""
     with client(admin, token_file, asks_others=False) as api:
         api.put_binlog_server_stop(channel=channel)
-    say(f"the node at {api.url} no longer listens for replicas{of_channel(channel)}")
+    say(f"the node at {api.url} no longer listens for replicas{format_channel_suffix(channel)}")
 
 
 @server_group.command()
@@ -192,12 +193,12 @@ def check(
     """
     from kingbus.cli.server.check import check_listeners, login_of, show_report
 
-    seconds = seconds_of("--timeout", timeout)
-    if not 0 < seconds <= CHECK_SECONDS_MAX:
+    seconds = parse_duration_option("--timeout", timeout)
+    if not 0 < seconds <= CHECK_TIMEOUT_SECONDS_MAX:
         raise UsageError(f"--timeout must be above 0 and at most 1h, not {timeout}")
     if not user:
         raise UsageError("--user must not be empty")
-    login = login_of(user, _password(password_file), ca=ca, cert=cert, key=key)
+    login = login_of(user, _read_required_password(password_file), ca=ca, cert=cert, key=key)
     with client(admin, token_file) as api:
         report = check_listeners(api, login, channel=channel, seconds=seconds)
     if as_json:

@@ -23,7 +23,7 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.servers.wire.driver import GuardedConnection, Parts, set_tls
+from kingbus.servers.wire.driver import Parts, PasswordGuardConnection, enable_connection_tls
 
 RETRY_SECONDS: Final = 0.2
 """The pause before another dump from a node that has not received the transaction yet."""
@@ -36,7 +36,7 @@ _POSITION_MODULUS: Final = 1 << 32
 _GTID_EVENT_TYPES: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
-_EVENTS: Final = (
+_DECODED_EVENT_CLASSES: Final = (
     event.FormatDescriptionEvent,
     event.RotateEvent,
     event.GtidEvent,
@@ -56,7 +56,7 @@ class ProbeError(KingbusError):
     """The listener did not send the expected events."""
 
 
-def _raise_errors(record: logging.LogRecord) -> bool:
+def _raise_on_error_log_record(record: logging.LogRecord) -> bool:
     """Turn the library's error log records into ProbeError, and drop all other records.
 
     The library only logs a wrong checksum instead of raising an error. Its warnings concern only
@@ -101,9 +101,9 @@ class Probe:
         """Read the newest transaction, then test a query, and store the outcome in the public
         fields. May block beyond the time limit.
         """
-        logging.getLogger("pymysqlreplication").addFilter(_raise_errors)
+        logging.getLogger("pymysqlreplication").addFilter(_raise_on_error_log_record)
         try:
-            while not self._dump():
+            while not self._dump_newest_transaction():
                 self.error = "the stream ends before the cluster's newest transaction does"
                 if time.monotonic() + RETRY_SECONDS > self._deadline:
                     return
@@ -111,12 +111,12 @@ class Probe:
         except Exception as error:  # noqa: BLE001 - a parser fails in any way on a wrong stream
             if self.step == "login" and _is_tls_error(error):
                 self.step = "tls"
-            self.error = _text_of(error)
+            self.error = _describe_probe_error(error)
         else:
             self.unchecked, self.error = f"no answer within {self._seconds:g} s", None
-            self._query()
+            self._test_forwarded_query()
 
-    def _query(self) -> None:
+    def _test_forwarded_query(self) -> None:
         """Test whether the user's statements are answered. Only a refused account counts as a
         failure, because the log can be read while the source is down.
         """
@@ -128,12 +128,12 @@ class Probe:
                 connection.query(_PASS_THROUGH_QUERY)
         except Exception as error:  # noqa: BLE001 - as in `run`
             if error.args[:1] != (ER.ACCESS_DENIED_ERROR,):
-                self.unchecked = _text_of(error)
+                self.unchecked = _describe_probe_error(error)
                 return
-            self.error = _text_of(error)
+            self.error = _describe_probe_error(error)
         self.unchecked = None
 
-    def _dump(self) -> bool:
+    def _dump_newest_transaction(self) -> bool:
         """Run one dump, and return whether the whole newest transaction was read. If the log has no
         transaction, the start of a file is enough.
         """
@@ -145,7 +145,7 @@ class Probe:
             log_file=self._newest["file"] or "",
             log_pos=self._newest["position"],
             resume_stream=True,
-            only_events=_EVENTS,
+            only_events=_DECODED_EVENT_CLASSES,
             filter_non_implemented_events=False,
             only_tables=(),
             verify_checksum=True,
@@ -180,7 +180,7 @@ class Probe:
                     raise ProbeError(f"it sent {found} at {place}, in place of {newest['gtid']}")
         return found if stream.log_pos == end else None
 
-    def _connect(self, **settings: Any) -> GuardedConnection:
+    def _connect(self, **settings: Any) -> PasswordGuardConnection:
         """Open a connection to the listener for the library, which needs one for the dump and one
         for statements.
         """
@@ -196,7 +196,7 @@ class Probe:
         plain = socket.create_connection((address.host, address.port), seconds)
         self._open.enter_context(plain)
         self.step = "login"
-        connection = GuardedConnection(
+        connection = PasswordGuardConnection(
             # The server may be sent the password, because its address comes from the cluster.
             is_trusted=True,
             tls_mode=login.tls.mode,
@@ -209,13 +209,14 @@ class Probe:
             read_timeout=seconds,
             write_timeout=seconds,
             program_name="kingbus",
-            # PyMySQL's own TLS setup is disabled, because `set_tls` configures TLS below.
+            # PyMySQL's own TLS setup is disabled, because `enable_connection_tls` configures TLS
+            # below.
             ssl_disabled=True,
             defer_connect=True,
         )
         parts = cast("Parts", connection)
         self._open.callback(parts._force_close)  # noqa: SLF001
-        set_tls(parts, login.tls, login.context)
+        enable_connection_tls(parts, login.tls, login.context)
         parts.connect(plain)
         secured = parts._sock  # noqa: SLF001
         self.tls = secured.version() if isinstance(secured, ssl.SSLSocket) else "none"
@@ -228,7 +229,7 @@ def _is_tls_error(error: Exception) -> bool:
     return is_not_offered or isinstance(error.__context__, ssl.SSLError)
 
 
-def _text_of(error: Exception) -> str:
+def _describe_probe_error(error: Exception) -> str:
     if isinstance(error.__context__, ssl.SSLCertVerificationError):
         return f"the certificate is refused: {error.__context__.verify_message}"
     if isinstance(error, pymysql.MySQLError) and len(error.args) == 2:

@@ -11,7 +11,7 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
 from kingbus.cli.common.options import Json, PasswordFile
 from kingbus.cli.common.output import say, show_json
-from kingbus.cli.common.server_url import SERVER_URL, server_url
+from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.source.options import Mode, Tls, TlsCa, TlsCert, TlsKey
 from kingbus.inputs.values import SOURCE_MODES, parse_choice
 from kingbus.texts import counted
@@ -22,14 +22,16 @@ if TYPE_CHECKING:
     from kingbus.servers.server_info import SourceInfo
     from kingbus.source.choice.advice import Check
 
-ANSWER_SECONDS = 15
+CHECK_STEP_TIMEOUT_SECONDS = 15
 """The timeout for each step of `kingbus source check`. A running relay waits longer for its
 source.
 """
 
 
 def check(
-    url: Annotated[str, typer.Argument(metavar="URL", help=f"The server: {SERVER_URL}.")],
+    url: Annotated[
+        str, typer.Argument(metavar="URL", help=f"The server: {SERVER_URL_FORMAT_TEXT}.")
+    ],
     server_id: Annotated[
         int,
         typer.Option(
@@ -50,7 +52,7 @@ def check(
     The command connects from this machine, as a member would, and changes nothing. The password is
     in --password-file or KINGBUS_SOURCE_PASSWORD.
     """
-    scheme, user, address = server_url(
+    scheme, user, address = parse_server_url(
         url, "URL", password="--password-file or KINGBUS_SOURCE_PASSWORD"
     )
     try:
@@ -63,7 +65,7 @@ def check(
     from kingbus.source.choice.advice import ERROR
 
     secret = Secret(password(password_file, "KINGBUS_SOURCE_PASSWORD") or "")
-    options = _tls(tls or "", tls_ca or "", tls_cert or "", tls_key or "")
+    options = _validate_tls_options(tls or "", tls_ca or "", tls_cert or "", tls_key or "")
 
     async def run() -> "tuple[str, list[Check]]":
         from kingbus.errors import KingbusError
@@ -77,10 +79,10 @@ def check(
                 password=secret,
                 tls=options,
                 is_trusted=True,
-                seconds=ANSWER_SECONDS,
+                seconds=CHECK_STEP_TIMEOUT_SECONDS,
             )
             try:
-                info, checks = await _examine(
+                info, checks = await _run_source_checks(
                     connection,
                     own_id=server_id,
                     mode=mode,
@@ -103,14 +105,14 @@ def check(
     version, checks = trio.run(run)
     is_fit = all(each.verdict != ERROR for each in checks)
     if as_json:
-        show_json(_data(address, version, checks, is_fit=is_fit))
+        show_json(_checks_to_json(address, version, checks, is_fit=is_fit))
     else:
-        _show(address, checks, is_fit=is_fit)
+        _print_check_results(address, checks, is_fit=is_fit)
     if not is_fit:
         raise typer.Exit(1)
 
 
-async def _examine(
+async def _run_source_checks(
     connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
 ) -> "tuple[SourceInfo, list[Check]]":
     """Query the server, and return its description and the results of all checks. Connection errors
@@ -124,7 +126,7 @@ async def _examine(
 
     from kingbus.servers.connection import HEARTBEAT_SECONDS
     from kingbus.servers.errors import SourceRefusedError
-    from kingbus.source.choice.advice import ERROR, Check, checks_of
+    from kingbus.source.choice.advice import ERROR, Check, check_source_settings
     from kingbus.source.choice.inquiry import temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
@@ -139,11 +141,13 @@ async def _examine(
         right = Check(
             name="privileges", value="", verdict=ERROR, problem=str(error), hint=error.hint
         )
-    checks = checks_of(info, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
+    checks = check_source_settings(
+        info, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor
+    )
     return info, [right, *checks]
 
 
-def _tls(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":
+def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":
     """Validate the TLS options by the same rules as `source set`, and return them. Raises
     UsageError.
     """
@@ -161,7 +165,9 @@ def _tls(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":
     return TlsOptions(**found.model_dump())
 
 
-def _data(address: str, version: str, checks: "list[Check]", *, is_fit: bool) -> dict[str, Any]:
+def _checks_to_json(
+    address: str, version: str, checks: "list[Check]", *, is_fit: bool
+) -> dict[str, Any]:
     from dataclasses import asdict
 
     return {
@@ -172,7 +178,7 @@ def _data(address: str, version: str, checks: "list[Check]", *, is_fit: bool) ->
     }
 
 
-def _show(address: str, checks: "list[Check]", *, is_fit: bool) -> None:
+def _print_check_results(address: str, checks: "list[Check]", *, is_fit: bool) -> None:
     """Show the result first, then each value, with its problem and solution."""
     wrong = sum(each.verdict == "warning" for each in checks)
     attention = f", with {counted(wrong, 'warning')}" if is_fit and wrong else ""

@@ -20,7 +20,7 @@ from kingbus.cli.common.options import (
     PasswordFile,
     TokenFile,
 )
-from kingbus.cli.common.output import complain, of_channel, say, show_fields, show_json
+from kingbus.cli.common.output import complain, format_channel_suffix, say, show_fields, show_json
 from kingbus.cli.source.check import check
 from kingbus.cli.source.failover import candidates, failover
 from kingbus.cli.source.give_up import give_up
@@ -29,9 +29,9 @@ from kingbus.cli.source.maintenance import maintenance
 from kingbus.cli.source.options import Mode, Tls, TlsCa, TlsCert, TlsKey
 from kingbus.cli.source.roles import call_off, fence, rejoin, semi_sync
 from kingbus.errors import KingbusError
-from kingbus.health.source_effects import release, waiting_commits
+from kingbus.health.source_effects import describe_waiting_commits, release
 from kingbus.inputs.values import parse_list
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -42,7 +42,7 @@ source_group = typer.Typer(
     no_args_is_help=True,
 )
 
-CONNECT_SECONDS = 60
+DEFAULT_CONNECT_TIMEOUT_SECONDS = 60
 """The default of `source.connect-timeout`."""
 
 
@@ -124,17 +124,19 @@ def set_source(
         "start_from": start_from or None,
         "mode": mode or None,
         "compression": compression or None,
-        "connect_timeout": CONNECT_SECONDS if connect_timeout == 0 else connect_timeout,
+        "connect_timeout": DEFAULT_CONNECT_TIMEOUT_SECONDS
+        if connect_timeout == 0
+        else connect_timeout,
         "follow": follow or None,
         "flavor": flavor or None,
-        "tls": _without_none(tls_options) or None,
+        "tls": _drop_none_values(tls_options) or None,
     }
-    body = cast("ChangeStoredSource", _without_none(settings))
+    body = cast("ChangeStoredSource", _drop_none_values(settings))
     if not body:
         raise UsageError("nothing to store: give --addr and --user, or the options to change")
     with client(admin, token_file) as api:
         warning = _store(api, channel, body)
-    say(f"stored the settings of the source{of_channel(channel)}")
+    say(f"stored the settings of the source{format_channel_suffix(channel)}")
     if warning:
         complain(f"kingbus: warning: {warning}")
 
@@ -151,7 +153,7 @@ def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
         return api.put_binlog_syncer_config(cast("StartSource", body), channel=channel)
 
 
-def _without_none(settings: Mapping[str, object]) -> dict[str, object]:
+def _drop_none_values(settings: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in settings.items() if value is not None}
 
 
@@ -172,7 +174,7 @@ def change_password(
         raise UsageError("a password is needed: --password-file or KINGBUS_SOURCE_PASSWORD")
     with client(admin, token_file) as api:
         api.put_binlog_syncer_password({"mysql_password": found}, channel=channel)
-    say(f"stored the new password for the source{of_channel(channel)}")
+    say(f"stored the new password for the source{format_channel_suffix(channel)}")
 
 
 @source_group.command()
@@ -182,7 +184,7 @@ def start(
     """Start pulling from the stored source."""
     with client(admin, token_file) as api:
         api.put_binlog_syncer_start({}, channel=channel)
-    say(f"started the receiver{of_channel(channel)}")
+    say(f"started the receiver{format_channel_suffix(channel)}")
 
 
 @source_group.command()
@@ -194,14 +196,18 @@ def stop(
     """
     with client(admin, token_file) as api:
         api.put_binlog_syncer_stop(channel=channel)
-        say(f"stopped the receiver{of_channel(channel)}; it stays stopped after restarts")
+        say(
+            f"stopped the receiver{format_channel_suffix(channel)}; it stays stopped after restarts"
+        )
         # Ignore a failure of this status request, because replication has already been stopped
         # successfully.
         with suppress(KingbusError):
             source = api.get_binlog_syncer_status(channel=channel)
-            if waiting := waiting_commits(source):
+            if waiting := describe_waiting_commits(source):
                 way_out = release(source["current_addr"] or source["mysql_addr"])
-                ways = for_channel(f"To pull again: `kingbus source start`. {way_out}", channel)
+                ways = add_channel_option(
+                    f"To pull again: `kingbus source start`. {way_out}", channel
+                )
                 say(f"Warning: {waiting}. {ways}")
 
 
@@ -217,7 +223,10 @@ def accept_gap(
     """Continue after transactions that the source has purged or lost; replicas see the gap."""
     with client(admin, token_file) as api:
         api.put_binlog_syncer_accept_gap({"gtid_set": gtid_set}, channel=channel)
-    say(f"accepted the gap {gtid_set}{of_channel(channel)}; replicas that lack it will see it")
+    say(
+        f"accepted the gap {gtid_set}{format_channel_suffix(channel)}; "
+        "replicas that lack it will see it"
+    )
 
 
 @source_group.command()
@@ -261,7 +270,7 @@ def clear_incident(
     """Stop reporting the source's last INCIDENT event, once the replicas are rebuilt."""
     with client(admin, token_file) as api:
         api.delete_binlog_syncer_incident(channel=channel)
-    say(f"no incident is on record{of_channel(channel)}")
+    say(f"no incident is on record{format_channel_suffix(channel)}")
 
 
 @source_group.command()

@@ -13,30 +13,30 @@ from kingbus.api_types import CandidateData, FailoverData
 from kingbus.cli.common.any_member import AnyMember
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json, show_table
 from kingbus.cli.source.logins import account_of, address_of, interruptible, run_hook, show_notes
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared.next_source import (
-    ASK_SECONDS_MAX,
+    API_REQUEST_SECONDS_MAX,
     Request,
 )
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
 if TYPE_CHECKING:
     from kingbus.procedures.promotion.runner import PromotionOptions
 
-NOT_READY = 3
+EXIT_CODE_NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
-HOOK_FAILED = 4
+EXIT_CODE_HOOK_FAILED = 4
 """The exit code of `kingbus source failover` if the relay replicates from the new source, but the
 --hook command failed.
 """
-PROMOTE_SECONDS = 120.0
+DEFAULT_PROMOTE_WAIT_SECONDS = 120.0
 """The default of --wait with --promote."""
 
-_COLUMNS = {
+_CANDIDATE_TABLE_COLUMNS = {
     "mysql_addr": "address",
     "verdict": "verdict",
     "behind": "behind",
@@ -72,13 +72,13 @@ def candidates(
             to=to or None,
             send_password=send_password or None,
             channel=channel,
-            seconds=ASK_SECONDS_MAX,
+            seconds=API_REQUEST_SECONDS_MAX,
         )
     found = [_mark_suspect_unfit(each) for each in found]
     if as_json:
         show_json(found)
         return
-    show_table([_row(each) for each in found], _COLUMNS)
+    show_table([_build_candidate_row(each) for each in found], _CANDIDATE_TABLE_COLUMNS)
     for each in found:
         sets = {"lacks": each["missing_gtid_set"], "alone has": each["extra_gtid_set"]}
         differences = [f"{what} {gtids}" for what, gtids in sets.items() if gtids]
@@ -94,11 +94,13 @@ def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
-    from kingbus.source.choice.fitness import suspect_obstacle
+    from kingbus.source.choice.fitness import describe_possible_row_loss
     from kingbus.state.instances import Instance
 
     identity = (row["server_uuid"] or "").lower()
-    found = suspect_obstacle(Instance(address=row["mysql_addr"], identity=identity, suspect=reason))
+    found = describe_possible_row_loss(
+        Instance(address=row["mysql_addr"], identity=identity, suspect=reason)
+    )
     return row | {
         "verdict": "unfit",
         "code": found.flaw,
@@ -199,7 +201,7 @@ def failover(
     Exit code 3 means that the new source was not ready within --wait, and the source is unchanged.
     Exit code 4 means that only --hook failed.
     """
-    seconds = seconds_of("--wait", wait) if wait else 0.0
+    seconds = parse_duration_option("--wait", wait) if wait else 0.0
     request = Request(
         to=to and str(address_of("--to", to)),
         channel=channel,
@@ -215,25 +217,25 @@ def failover(
         raise UsageError("--attach needs --wait")
     options = None
     if promote is not None:
-        seconds = seconds if wait else PROMOTE_SECONDS
-        options = _promotion_options(
+        seconds = seconds if wait else DEFAULT_PROMOTE_WAIT_SECONDS
+        options = _build_promotion_options(
             request, promote, target_password_file, listener or [], attach, seconds
         )
         if kill_after:
-            options = replace(options, kill_after=seconds_of("--kill-after", kill_after))
+            options = replace(options, kill_after=parse_duration_option("--kill-after", kill_after))
     with ExitStack() as stack:
         member = AnyMember(stack, admin, token_file)
         if options is not None:
-            reply = _promote(member, options, as_json=as_json)
+            reply = _run_promotion(member, options, as_json=as_json)
         elif seconds:
-            reply = _wait_and_change(member, request, seconds, attach)
+            reply = _wait_and_switch_source(member, request, seconds, attach)
         else:
             reply = request.change(member.api)
         address = reply["mysql_addr"]
         if hook and options is None:
-            from kingbus.procedures.promotion.relay_only import wait_until_pulled
+            from kingbus.procedures.promotion.relay_only import wait_until_relay_replicates
 
-            wait_until_pulled(member, channel, address)
+            wait_until_relay_replicates(member, channel, address)
         if as_json:
             show_json(reply)
         else:
@@ -243,17 +245,17 @@ def failover(
         # Wait for semi-sync protection only after the hook has run, so that applications need not
         # wait.
         if options is not None:
-            from kingbus.procedures.shared.relay import await_safety
+            from kingbus.procedures.shared.relay import wait_for_commit_safety_record
 
-            show_notes(await_safety(member, channel), channel)
+            show_notes(wait_for_commit_safety_record(member, channel), channel)
     if status:
         complain(
             f"kingbus: the relay pulls from {address}, but the hook ended with exit code {status}"
         )
-        raise typer.Exit(HOOK_FAILED)
+        raise typer.Exit(EXIT_CODE_HOOK_FAILED)
 
 
-def _promotion_options(
+def _build_promotion_options(
     request: Request,
     user: str,
     file: Path | None,
@@ -275,11 +277,13 @@ def _promotion_options(
         account=account,
         seconds=seconds,
         listeners=[address_of("--listener", each) for each in listeners],
-        attach=(lambda: _run_attach(attach, to)) if attach else None,
+        attach=(lambda: _run_attach_command(attach, to)) if attach else None,
     )
 
 
-def _promote(member: AnyMember, options: "PromotionOptions", *, as_json: bool) -> FailoverData:
+def _run_promotion(
+    member: AnyMember, options: "PromotionOptions", *, as_json: bool
+) -> FailoverData:
     from kingbus.procedures.loop import NotReadyError
     from kingbus.procedures.promotion.runner import Promotion
 
@@ -290,13 +294,13 @@ def _promote(member: AnyMember, options: "PromotionOptions", *, as_json: bool) -
             promotion.run()
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
-        complain(f"kingbus: {for_channel(why, channel)}")
+        complain(f"kingbus: {add_channel_option(why, channel)}")
         show_notes(promotion.notes, channel)
-        raise typer.Exit(NOT_READY if isinstance(error, NotReadyError) else 1) from error
+        raise typer.Exit(EXIT_CODE_NOT_READY if isinstance(error, NotReadyError) else 1) from error
     return {"mysql_addr": options.request.to, "notes": list(dict.fromkeys(promotion.notes))}
 
 
-def _wait_and_change(
+def _wait_and_switch_source(
     member: AnyMember, request: Request, seconds: float, attach: str
 ) -> FailoverData:
     from kingbus.procedures.loop import NotReadyError
@@ -308,19 +312,21 @@ def _wait_and_change(
             member,
             replace(request, to=to),
             seconds=seconds,
-            attach=(lambda: _run_attach(attach, to)) if attach else None,
+            attach=(lambda: _run_attach_command(attach, to)) if attach else None,
             report=lambda line: complain(f"kingbus: {line}"),
         ).run()
     except NotReadyError as error:
         complain(f"kingbus: {error.explain()}")
-        raise typer.Exit(NOT_READY) from error
+        raise typer.Exit(EXIT_CODE_NOT_READY) from error
 
 
 def _next_candidate(member: AnyMember, channel: str) -> str:
     """Return the address of the candidate that a failover without --to would choose. Raises
     UsageError if there is none.
     """
-    found = member.api.get_binlog_syncer_candidates(channel=channel, seconds=ASK_SECONDS_MAX)
+    found = member.api.get_binlog_syncer_candidates(
+        channel=channel, seconds=API_REQUEST_SECONDS_MAX
+    )
     if following := [server["mysql_addr"] for server in found if server["is_next"]]:
         return following[0]
     fit = [server["mysql_addr"] for server in found if server["verdict"] in {"ready", "behind"}]
@@ -330,13 +336,13 @@ def _next_candidate(member: AnyMember, channel: str) -> str:
     )
 
 
-def _run_attach(command: str, address: str) -> None:
+def _run_attach_command(command: str, address: str) -> None:
     complain(f"kingbus: attaching {address} to the relay")
     if status := run_hook(command, address):
         raise KingbusError(f"--attach ended with exit code {status}; the relay keeps its source")
 
 
-def _row(candidate: CandidateData) -> dict[str, object]:
+def _build_candidate_row(candidate: CandidateData) -> dict[str, object]:
     seconds = candidate["seconds_behind"]
     row: dict[str, object] = {**candidate, "behind": None if seconds is None else f"{seconds} s"}
     # The candidate has not answered, so its transaction counts are unknown rather than zero.

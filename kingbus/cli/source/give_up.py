@@ -11,8 +11,8 @@ from kingbus.cli.binlog.event_rows import row_lines
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import cell, say
-from kingbus.texts import plain, shell_arguments, shell_word
+from kingbus.cli.common.output import format_table_cell, say
+from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 TRANSACTIONS_MAX: Final = 20
 ROWS_MAX: Final = 10
 """The maximum number of rows shown for each transaction."""
-_EVENTS_MAX: Final = 50
+_FETCHED_EVENTS_MAX: Final = 50
 _DECODED_BYTES_MAX: Final = 1 << 20
 _LINE_CHARS_MAX: Final = 300
 
@@ -43,7 +43,7 @@ def give_up(
     """
     searched = _gtids_for_search(gtid_set)
     with client(admin, token_file) as api:
-        _show(api, channel, searched)
+        _print_lost_transactions(api, channel, searched)
         if dry_run:
             say("nothing was given up (--dry-run)")
             return
@@ -58,7 +58,8 @@ def give_up(
             "`STOP SLAVE; SET GLOBAL gtid_strict_mode=OFF; START SLAVE`"
         )
     say(
-        f"gave up {plain(gtid_set, _LINE_CHARS_MAX)}: replicas that have applied these "
+        f"gave up {escape_and_truncate(gtid_set, _LINE_CHARS_MAX)}: "
+        "replicas that have applied these "
         "transactions keep their changes, which the source does not have"
     )
 
@@ -82,27 +83,33 @@ def _gtids_for_search(text: str) -> str:
     )
 
 
-def _show(api: "AdminClient", channel: str, gtids: str) -> None:
+def _print_lost_transactions(api: "AdminClient", channel: str, gtids: str) -> None:
     from kingbus.procedures.mistakes.finding import search
 
     lines: list[dict[str, Any]] = []
     last = search(api, channel, {"gtid": gtids}, lines.append, limit=TRANSACTIONS_MAX + 1)
     found = [line["found"] for line in lines if "found" in line]
     for each in found[:TRANSACTIONS_MAX]:
-        cells = [cell(each[field]) for field in ("time", "gtid", "kind", "tables")]
-        say(plain("  ".join([*cells, f"rows: {cell(each['rows'])}"]), _LINE_CHARS_MAX))
-        for line in _changes(api, channel, each):
-            say(f"    {plain(line, _LINE_CHARS_MAX)}")
+        cells = [format_table_cell(each[field]) for field in ("time", "gtid", "kind", "tables")]
+        say(
+            escape_and_truncate(
+                "  ".join([*cells, f"rows: {format_table_cell(each['rows'])}"]), _LINE_CHARS_MAX
+            )
+        )
+        for line in _describe_transaction_changes(api, channel, each):
+            say(f"    {escape_and_truncate(line, _LINE_CHARS_MAX)}")
     if len(found) > TRANSACTIONS_MAX:
         say(
             "and more transactions: "
-            f"kingbus binlog find --gtid {shell_word(gtids)}{_option(channel)}"
+            f"kingbus binlog find --gtid {quote_shell_word(gtids)}{_format_channel_option(channel)}"
         )
     if last["warning"]:
         say(f"not shown, because the relay has purged them or never stored them: {last['warning']}")
 
 
-def _changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[str]:
+def _describe_transaction_changes(
+    api: "AdminClient", channel: str, found: dict[str, Any]
+) -> list[str]:
     """Return lines that show a transaction's statement and its first changed rows."""
     from kingbus.admin.api.client import AdminApiError
 
@@ -111,7 +118,9 @@ def _changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[st
         return lines
     file, start = found["file"], found["position"]
     try:
-        listed = api.get_binlog_events(file=file, from_=start, limit=_EVENTS_MAX, channel=channel)
+        listed = api.get_binlog_events(
+            file=file, from_=start, limit=_FETCHED_EVENTS_MAX, channel=channel
+        )
     except AdminApiError as error:
         if error.status != 404:
             raise
@@ -121,12 +130,12 @@ def _changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[st
     add_rows(api, channel, file, events)
     rows = [line for each in events for line in row_lines(each)][:ROWS_MAX]
     if len(rows) < (found["rows"] or 0):
-        more = "kingbus binlog events " + shell_arguments(
+        more = "kingbus binlog events " + format_shell_arguments(
             file, rows=True, **{"from": start}, channel=channel
         )
         rows.append(f"more rows: {more}")
     return lines + rows
 
 
-def _option(channel: str) -> str:
+def _format_channel_option(channel: str) -> str:
     return f" --channel {channel}" if channel else ""

@@ -12,15 +12,15 @@ import typer
 
 from kingbus.cli.common.any_member import AnyMember
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
 from kingbus.cli.common.output import say
-from kingbus.cli.source.failover import PROMOTE_SECONDS
+from kingbus.cli.source.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 from kingbus.cli.source.logins import (
-    As,
+    AdminUserOption,
     Listeners,
     ReplicaUser,
-    SaveTo,
+    SaveToDirectoryOption,
     TargetPasswordFile,
     account_of,
     address_of,
@@ -29,13 +29,13 @@ from kingbus.cli.source.logins import (
     run_hook,
 )
 from kingbus.inputs.values import parse_list
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
 _RETRY_SECONDS = 1.0
 
 
 def guard(
-    user: As,
+    user: AdminUserOption,
     candidate: Annotated[
         list[str] | None,
         typer.Option(
@@ -70,7 +70,7 @@ def guard(
             "NEW_SOURCE_PORT.",
         ),
     ] = "",
-    save_to: SaveTo = Path(),
+    save_to: SaveToDirectoryOption = Path(),
     replica_user: ReplicaUser = "",
     listener: Listeners = None,
     target_password_file: TargetPasswordFile = None,
@@ -91,7 +91,7 @@ def guard(
     from kingbus.procedures.shared.next_source import Request
 
     def report(line: str) -> None:
-        say(f"{time.strftime('%FT%TZ', time.gmtime())} {for_channel(line, channel)}")
+        say(f"{time.strftime('%FT%TZ', time.gmtime())} {add_channel_option(line, channel)}")
         sys.stdout.flush()
 
     def promoted(address: str) -> None:
@@ -108,12 +108,12 @@ def guard(
     options = GuardOptions(
         name=f"{socket.gethostname()}/{os.getpid()}",
         candidates=candidates,
-        cool_down=seconds_of("--cool-down", cool_down),
-        patience=seconds_of("--patience", patience),
+        cool_down=parse_duration_option("--cool-down", cool_down),
+        patience=parse_duration_option("--patience", patience),
         promotion=PromotionOptions(
             request=Request(to="", channel=channel),
             account=account,
-            seconds=PROMOTE_SECONDS,
+            seconds=DEFAULT_PROMOTE_WAIT_SECONDS,
             listeners=listeners,
             by_guard=True,
         ),
@@ -130,10 +130,10 @@ def guard(
         promoted=promoted,
     )
     with ExitStack() as stack, interruptible():
-        Guard(_first_member(stack, admin, token_file, report), options, report).run()
+        Guard(_connect_when_relay_is_up(stack, admin, token_file, report), options, report).run()
 
 
-def _first_member(
+def _connect_when_relay_is_up(
     stack: ExitStack, admin: str, token_file: Path | None, report: Callable[[str], None]
 ) -> AnyMember:
     """Connect to the cluster, retrying until a node answers, because a guard may be started before

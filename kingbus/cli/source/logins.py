@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_user, password
+from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.output import complain
-from kingbus.cli.common.target_tls import login_policy
-from kingbus.texts import for_channel
+from kingbus.cli.common.target_tls import build_login_policy
+from kingbus.texts import add_channel_option
 
 if TYPE_CHECKING:
     from kingbus.inputs.addresses import Address
     from kingbus.security.secrets import Secret
     from kingbus.servers.server import Account
 
-As = Annotated[
+AdminUserOption = Annotated[
     str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")
 ]
 TargetPasswordFile = Annotated[
@@ -52,7 +52,7 @@ Listeners = Annotated[
         "member; MariaDB and MySQL before 8.0.23 need a guard to change members.",
     ),
 ]
-SaveTo = Annotated[
+SaveToDirectoryOption = Annotated[
     Path,
     typer.Option(
         "--save-to", metavar="DIR", help="Where a former source's own transactions are saved."
@@ -67,8 +67,8 @@ def account_of(option: str, user: str, file: Path | None) -> "Account":
     from kingbus.servers.server import Account
 
     found = password(file, "KINGBUS_TARGET_PASSWORD", "--target-password-file")
-    check_user(option, user, found)
-    return Account(user, Secret(found or ""), login_policy())
+    reject_password_in_user_name(option, user, found)
+    return Account(user, Secret(found or ""), build_login_policy())
 
 
 def replica_login(user: str) -> "tuple[str, Secret] | None":
@@ -78,22 +78,24 @@ def replica_login(user: str) -> "tuple[str, Secret] | None":
         return None
     if (found := password(None, "KINGBUS_SERVER_PASSWORD")) is None:
         raise UsageError("--replica-user needs its password in KINGBUS_SERVER_PASSWORD")
-    check_user("--replica-user", user, found)
+    reject_password_in_user_name("--replica-user", user, found)
     return user, Secret(found)
 
 
 def address_of(option: str, text: str) -> "Address":
-    from kingbus.inputs.addresses import LISTENER_PORT, SOURCE_PORT, Address
+    from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     try:
-        return Address.entered(text, port=LISTENER_PORT if option == "--listener" else SOURCE_PORT)
+        return Address.entered(
+            text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT
+        )
     except ValueError as error:
         raise UsageError(f"{option}: {error}") from None
 
 
 def show_notes(notes: Iterable[str], channel: str) -> None:
     for note in notes:
-        complain(f"kingbus: note: {for_channel(note, channel)}")
+        complain(f"kingbus: note: {add_channel_option(note, channel)}")
 
 
 @contextmanager

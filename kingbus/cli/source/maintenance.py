@@ -7,7 +7,7 @@ import typer
 
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import seconds_of
+from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
 from kingbus.cli.common.output import say
 from kingbus.inputs.values import parse_choice
@@ -30,7 +30,7 @@ def maintenance(
         is_on = parse_choice(switch, ("on", "off")) == "on"
     except ValueError as error:
         raise UsageError(f"{switch}: {error}") from None
-    seconds = math.ceil(seconds_of("--for", duration or "1h")) if is_on else 0
+    seconds = math.ceil(parse_duration_option("--for", duration or "1h")) if is_on else 0
     if duration is not None and not seconds:
         raise UsageError("--for needs `on`, and a duration above zero")
     with client(admin, token_file) as api:

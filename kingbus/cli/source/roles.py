@@ -12,13 +12,19 @@ import typer
 
 from kingbus.cli.common.any_member import AnyMember, LazyMember
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, LateAdmin, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    Admin,
+    Channel,
+    LazyAdminUrlOption,
+    TokenFile,
+)
 from kingbus.cli.common.output import complain, say
 from kingbus.cli.source.logins import (
-    As,
+    AdminUserOption,
     Listeners,
     ReplicaUser,
-    SaveTo,
+    SaveToDirectoryOption,
     TargetPasswordFile,
     account_of,
     address_of,
@@ -28,21 +34,21 @@ from kingbus.cli.source.logins import (
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.values import parse_choice
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
-OtherServer = Annotated[
+NonSourceServerArgument = Annotated[
     str, typer.Argument(metavar="HOST:PORT", help="A server that is not the source.")
 ]
 
 
 def rejoin(
-    server: OtherServer,
-    user: As,
+    server: NonSourceServerArgument,
+    user: AdminUserOption,
     rewind: Annotated[
         bool,
         typer.Option("--rewind", help="Undo on that server the transactions that only it has."),
     ] = False,
-    save_to: SaveTo = Path(),
+    save_to: SaveToDirectoryOption = Path(),
     replica_user: ReplicaUser = "",
     listener: Listeners = None,
     target_password_file: TargetPasswordFile = None,
@@ -73,8 +79,8 @@ def rejoin(
 
 
 def fence(
-    server: OtherServer,
-    user: As,
+    server: NonSourceServerArgument,
+    user: AdminUserOption,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -89,12 +95,12 @@ def fence(
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:
         runner.fence(AnyMember(stack, admin, token_file), channel, account, address, say)
-    again = for_channel(account.command("rejoin", address), channel)
+    again = add_channel_option(account.command("rejoin", address), channel)
     say(f"{address} takes no writes from applications; to make it a replica: {again}")
 
 
 def call_off(
-    user: As,
+    user: AdminUserOption,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -112,7 +118,7 @@ def semi_sync(
     state: Annotated[
         str, typer.Argument(metavar="on|off", help="Whether to switch semi-sync on or off.")
     ],
-    user: As,
+    user: AdminUserOption,
     server: Annotated[
         str,
         typer.Argument(
@@ -122,7 +128,7 @@ def semi_sync(
     ] = "",
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: LateAdmin = DEFAULT_ADMIN_URL,
+    admin: LazyAdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Switch semi-sync on or off at the source and the relay, while applications keep writing.
@@ -166,9 +172,9 @@ def working(channel: str) -> Iterator[ExitStack]:
     except RebuildError as error:
         sys.stdout.flush()
         complain(f"kingbus: {error}. To rebuild it:")
-        complain(f"  {for_channel(error.hint, channel)}")
+        complain(f"  {add_channel_option(error.hint, channel)}")
         raise typer.Exit(1) from error
     except KingbusError as error:
         sys.stdout.flush()
-        error.hint = for_channel(error.hint, channel)
+        error.hint = add_channel_option(error.hint, channel)
         raise

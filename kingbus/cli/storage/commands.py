@@ -12,7 +12,12 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ConfigFile, Json, KeyFile, TokenFile
 from kingbus.cli.common.output import complain, confirm, say, show_fields, show_json
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.common.work_left import CHECK, JOIN_OTHERS, LISTEN_ON_OTHERS, show_work_left
+from kingbus.cli.common.work_left import (
+    JOIN_OTHER_MEMBERS_STEP,
+    RUN_DOCTOR_STEP,
+    START_OTHER_LISTENERS_STEP,
+    print_remaining_steps,
+)
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import format_size
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError
@@ -175,7 +180,7 @@ def repair(
     if not count:
         say("nothing is damaged")
     else:
-        show_work_left(["start the node, then compare the members: `kingbus cluster scrub`"])
+        print_remaining_steps(["start the node, then compare the members: `kingbus cluster scrub`"])
 
 
 @storage_group.command()
@@ -201,17 +206,17 @@ def recover(
             show_json(member.summary)
         else:
             show_fields(summary_fields(member.summary))
-        _confirm(member.name, yes_i_am)
+        _confirm_node_name(member.name, yes_i_am)
         cluster_id = member.force()
     complain(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
-    show_work_left(
+    print_remaining_steps(
         [
             "never start an old member again: a majority of them would form the old cluster",
             f"start {member.name} with its configuration; the source, users and its listeners stay",
             "where a login names a lost member, also a guard's, repeat `kingbus login`",
-            JOIN_OTHERS,
-            LISTEN_ON_OTHERS,
-            CHECK,
+            JOIN_OTHER_MEMBERS_STEP,
+            START_OTHER_LISTENERS_STEP,
+            RUN_DOCTOR_STEP,
         ]
     )
 
@@ -253,10 +258,10 @@ def restore(
     confirm(f"restored the archive into {summary['data_dir']}", as_json=as_json)
     for note in notes:
         complain(note)
-    show_work_left(steps)
+    print_remaining_steps(steps)
 
 
-def _confirm(name: str, given: str) -> None:
+def _confirm_node_name(name: str, given: str) -> None:
     if not given:
         if not sys.stdin.isatty():
             raise UsageError(

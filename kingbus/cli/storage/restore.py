@@ -14,13 +14,17 @@ from pydantic import ValidationError
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.common.work_left import CHECK, JOIN_OTHERS, LISTEN_ON_OTHERS
+from kingbus.cli.common.work_left import (
+    JOIN_OTHER_MEMBERS_STEP,
+    RUN_DOCTOR_STEP,
+    START_OTHER_LISTENERS_STEP,
+)
 from kingbus.cli.config.file import load
 from kingbus.config import ArchiveSection, Config
 from kingbus.errors import ConfigError
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
-REPORT_SECONDS: Final = 10.0
+PROGRESS_REPORT_SECONDS: Final = 10.0
 """The time between progress lines if there is no terminal."""
 
 
@@ -37,9 +41,9 @@ def restored(
     the operator. Blocks.
     """
     from kingbus.admin.api.schema import time_text
-    from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
+    from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
     from kingbus.daemon.startup.options import options_of
-    from kingbus.daemon.trial import TRIAL_TEXT, place_of
+    from kingbus.daemon.trial import TRIAL_WARNING_TEXT, place_of
     from kingbus.offline.restore import prepare_restore
 
     configured = load(file)
@@ -55,7 +59,7 @@ def restored(
     )
     plan = found.plan
     try:
-        with _progress(plan.bytes) as advance:
+        with _show_restore_progress(plan.bytes) as advance:
             for count in found.steps:
                 advance(count)
     except KeyboardInterrupt:
@@ -75,19 +79,21 @@ def restored(
         "backups": len(plan.backups.keys() - {UNKNOWN_BACKUPS_NAME}),
     }
     is_growing = newest.size > plan.files[-1].size
-    notes = [UNKNOWN_TEXT] if UNKNOWN_BACKUPS_NAME in plan.backups else []
+    notes = [UNKNOWN_BACKUPS_WARNING] if UNKNOWN_BACKUPS_NAME in plan.backups else []
     if plan.filtered is None:
         notes.append(
             "the archive does not say whether any server has only some tables, from --tables or "
             "recover run --only: such a server would be accepted as the source, so do not name one"
         )
     if not takes_over and place_of(configured.archive) != place_of(config.archive):
-        notes.append(f"unless archive.to names that archive at the first start, {TRIAL_TEXT}")
+        notes.append(
+            f"unless archive.to names that archive at the first start, {TRIAL_WARNING_TEXT}"
+        )
     changes = _config_change_steps(configured, config, left=len(plan.left), is_growing=is_growing)
     last_source = plan.sources[newest.row.epoch].source_address
     steps = [
         *changes,
-        *_check_source(config, last_source),
+        *_source_mismatch_steps(config, last_source),
         *_startup_steps(config, file, last_source),
     ]
     return summary, notes, steps
@@ -126,7 +132,7 @@ def _config_change_steps(
         )
 
 
-def _check_source(config: Config, last_source: str) -> Iterator[str]:
+def _source_mismatch_steps(config: Config, last_source: str) -> Iterator[str]:
     """Yield an instruction for the operator if the configuration does not name the last source
     recorded in the archive, as happens after a failover.
     """
@@ -143,11 +149,11 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
 
     The steps that release commits waiting for semi-sync come first.
     """
-    own = f"--config {shell_word(file)}"
+    own = f"--config {quote_shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"
     yield f"log in again, also on other machines: `kingbus login {own}`"
     if config.source is None:
-        address = shell_word(last_source or "HOST:PORT")
+        address = quote_shell_word(last_source or "HOST:PORT")
         yield (
             f"the configuration has no source: `kingbus source set --addr {address} --user USER`, "
             "or the server that has replaced it, then `kingbus source start`"
@@ -166,8 +172,8 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
         "create the users of replicas, connectors, guards and people again, with their --tables "
         "and --queries-as: `kingbus user create NAME --role ROLE --password-file FILE`"
     )
-    yield JOIN_OTHERS
-    yield LISTEN_ON_OTHERS
+    yield JOIN_OTHER_MEMBERS_STEP
+    yield START_OTHER_LISTENERS_STEP
     yield (
         "replicas that were seeded, added or rejoined cannot log in, and none is recorded for "
         "guards. For each: `kingbus instance add HOST:PORT --as USER`, with its former options. "
@@ -178,11 +184,11 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
         "give guards, and all clients that verify the cluster's certificates, the new login and "
         "authority (`kingbus ca show`); issue client certificates again"
     )
-    yield CHECK
+    yield RUN_DOCTOR_STEP
 
 
 @contextmanager
-def _progress(total: int) -> Iterator[Callable[[int], None]]:
+def _show_restore_progress(total: int) -> Iterator[Callable[[int], None]]:
     """Yield a function that reports progress: as a bar on a terminal, else as periodic lines."""
     if sys.stderr.isatty():
         with progress_bar(total=total) as update:
@@ -193,7 +199,7 @@ def _progress(total: int) -> Iterator[Callable[[int], None]]:
     def advance(count: int) -> None:
         nonlocal done, reported_at
         done += count
-        if time.monotonic() - reported_at >= REPORT_SECONDS:
+        if time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS:
             reported_at = time.monotonic()
             complain(f"restored {done >> 20} of {total >> 20} MiB")
 

@@ -2,7 +2,7 @@
 
 The password in the log has precedence. The configured ("given") password is stored only if it has
 changed since this node last read it, and so never overrides a later change in the log. While the
-two passwords differ, `GivenPassword.warning` reports the difference.
+two passwords differ, `ConfiguredPassword.warning` reports the difference.
 """
 
 import math
@@ -26,7 +26,7 @@ RETRY_SECONDS_MAX: Final = 600.0
 
 
 class StoredPassword(Protocol):
-    """The operations that `GivenPassword` needs on a password that is stored in the log."""
+    """The operations that `ConfiguredPassword` needs on a password that is stored in the log."""
 
     def password(self) -> object | None:
         """Return a value that changes with the stored password, or None if none is stored."""
@@ -41,7 +41,7 @@ class StoredPassword(Protocol):
         """Return whether a password that was refused may be tried again."""
 
 
-class GivenPassword:
+class ConfiguredPassword:
     """Tracks one configured password, and stores it in the log when it has changed.
 
     `name` is the password's key in the `PasswordMemory`.
@@ -102,19 +102,19 @@ class GivenPassword:
     async def step(self) -> None:
         """Compare the configured password with the log, and store it there if it has changed."""
         async with self._lock:
-            await self._step()
+            await self._compare_and_store()
 
-    async def _step(self) -> None:
+    async def _compare_and_store(self) -> None:
         given, stored = self._given, self._stored.password()
         if given is None or stored is None:
             self._differs = False
             return
         if stored != self._compared:
-            await self._compare(given, stored)
+            await self._compare_with_stored(given, stored)
         if self._is_due and trio.current_time() >= self._next_try:
-            await self._store_given(given)
+            await self._store_configured_password(given)
 
-    async def _store_given(self, given: Secret) -> None:
+    async def _store_configured_password(self, given: Secret) -> None:
         if self._is_refused:
             self._next_try = trio.current_time() + self._backoff.next()
             if not await self._stored.may_retry():
@@ -135,7 +135,7 @@ class GivenPassword:
             self._refusal = ""
             _log.info("a changed password was stored in the log", origin=self._origin)
 
-    async def _compare(self, given: Secret, stored: object) -> None:
+    async def _compare_with_stored(self, given: Secret, stored: object) -> None:
         """Decide whether the configured password has to replace the stored password.
 
         If not, the configured password is recorded in the `PasswordMemory` as already seen.

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from kingbus import log
-from kingbus.accounts.users import fast_digest_of, has_password
+from kingbus.accounts.users import has_password, stored_fast_auth_digest
 from kingbus.admin.api import schema
 from kingbus.admin.channels.listener import ListenerControl
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.failover.stored_source import CHANGE_PASSWORD
+from kingbus.admin.failover.stored_source import CHANGE_PASSWORD_PATH
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.service.operations import Operations
 from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
@@ -30,8 +30,8 @@ from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import Secret
-from kingbus.servers.session_plan import config_problem, stored_timeout
-from kingbus.source.monitor.group_role import stored_follow
+from kingbus.servers.session_plan import connect_timeout_for_storage, source_config_problem
+from kingbus.source.monitor.group_role import encode_follow_option
 
 _log = log.get_logger("daemon")
 
@@ -58,7 +58,7 @@ class ChannelSettings:
     """Whether these settings override the log, because they are command-line arguments."""
 
 
-def settings_of(options: Options, name: str) -> ChannelSettings:
+def channel_settings(options: Options, name: str) -> ChannelSettings:
     """Return the configured settings of the channel `name`.
 
     Named channels are configured under the key `channels`.
@@ -67,7 +67,7 @@ def settings_of(options: Options, name: str) -> ChannelSettings:
     if not name:
         source, server = config.source, config.server
         return ChannelSettings(
-            source=_source_config(source, config.tls_of(source)),
+            source=_to_stored_source_config(source, config.tls_of(source)),
             source_password=credentials.source_password,
             source_password_in=_password_origin(source, SOURCE_PASSWORD_VARIABLE),
             listen=server.addr if server is not None else None,
@@ -85,7 +85,7 @@ def settings_of(options: Options, name: str) -> ChannelSettings:
         return ChannelSettings(advertise=advertise)
     return ChannelSettings(
         key=f"channels.{name}.",
-        source=_source_config(section.source, config.tls_of(section.source)),
+        source=_to_stored_source_config(section.source, config.tls_of(section.source)),
         source_password=credentials.channels[name].source_password,
         source_password_in=_password_origin(section.source),
         listen=section.server.addr if section.server is not None else None,
@@ -136,7 +136,7 @@ class SourcePassword:
         it.
         """
         body = {"channel": self._channel, "mysql_password": password.reveal()}
-        await self._operations().forward("PUT", CHANGE_PASSWORD, body)
+        await self._operations().forward("PUT", CHANGE_PASSWORD_PATH, body)
 
     async def may_retry(self) -> bool:
         """Return whether a password that the source refused may be tried again.
@@ -162,15 +162,15 @@ class ListenerPassword:
 
     def password(self) -> bytes | None:
         """Return the password's verifier, or None if the log has no such user for this listener."""
-        user = self._listener.own_user(self._user)
+        user = self._listener.find_listener_user(self._user)
         return user.sha2_verifier if user is not None else None
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` matches the stored verifier. The check takes about 50 ms."""
-        user = self._listener.own_user(self._user)
+        user = self._listener.find_listener_user(self._user)
         if user is None or not await self._runner(has_password, user, password.reveal()):
             return False
-        if fast_digest_of(user) is None:
+        if stored_fast_auth_digest(user) is None:
             # Store the password again, because an earlier version saved no digest for fast
             # `caching_sha2_password` logins.
             await self.replace(password)
@@ -214,15 +214,15 @@ class ConfiguredSource:
         configured = self._settings.source
         if not self._node.leadership.is_ready:
             return
-        await self._source.record_trial()
+        await self._source.record_trial_restore()
         await self._source.record_flavor()
         if configured is None:
             return
         await self._keys.wait()
         given = self._settings.source_password
         password = given.reveal() if given is not None else ""
-        if self._source.is_unset:
-            await self._source.store_initial(configured, password)
+        if self._source.has_never_stored_source:
+            await self._source.store_initial_source(configured, password)
         elif self._settings.arguments_win and not self._is_stored:
             await self._source.replace(configured, password)
         self._is_stored = True
@@ -273,25 +273,25 @@ class ConfiguredChannels:
         Every node also forgets the passwords of removed channels. Raises a KingbusError while any
         member does not support channels.
         """
-        removed = frozenset(self._removed)
+        removed = frozenset(self._removed_channel_names)
         if removed != self._forgotten:
             await self._runner(self._passwords.forget, [f"channels.{name}." for name in removed])
             self._forgotten = removed
         if not self._node.leadership.is_ready:
             return
         for name in self._names:
-            if name not in {*self._relays.state.channels, *self._removed}:
+            if name not in {*self._relays.state.channels, *self._removed_channel_names}:
                 await self._operations().channels.add(schema.AddChannel(name=name))
 
     @property
-    def _removed(self) -> Iterable[str]:
+    def _removed_channel_names(self) -> Iterable[str]:
         removed = self._relays.state.removed_channels
         return removed.names if removed is not None else ()
 
     def differences(self) -> Iterator[str]:
         """Yield a warning for each channel that is in the configuration file but was removed."""
         for name in self._names:
-            if name in self._removed:
+            if name in self._removed_channel_names:
                 yield (
                     f"channels.{name}: in the configuration file, but the channel was removed; "
                     f"kingbus channel add {name} adds it again"
@@ -302,12 +302,14 @@ def source_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield a problem for each configured source that the leader would refuse to store."""
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
-        source = _source_config(section, config.tls_of(section))
-        if source is not None and source.addresses and (problem := config_problem(source)):
+        source = _to_stored_source_config(section, config.tls_of(section))
+        if source is not None and source.addresses and (problem := source_config_problem(source)):
             yield ConfigProblem(key=key, message=problem)
 
 
-def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceConfig | None:
+def _to_stored_source_config(
+    source: SourceSection | None, tls: ConfiguredTls
+) -> SourceConfig | None:
     """Convert a configured source to the form that the log stores, without its password."""
     if source is None:
         return None
@@ -322,8 +324,8 @@ def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceCo
         mode=source.mode,
         flavor="" if source.flavor == "auto" else source.flavor,
         compression="" if source.compression == "none" else source.compression,
-        connect_timeout=stored_timeout(source.connect_timeout),
-        follow=stored_follow(source.follow),
+        connect_timeout=connect_timeout_for_storage(source.connect_timeout),
+        follow=encode_follow_option(source.follow),
     )
     paths = {"ca": str(tls.ca or ""), "cert": str(tls.cert or ""), "key": str(tls.key or "")}
     configured.tls.CopyFrom(TlsOptions(mode=tls.mode, **paths))
@@ -348,7 +350,7 @@ class ConfiguredListener:
         if self._is_done or settings.listen is None or settings.server_password is None:
             return
         if stored is None or (
-            settings.arguments_win and self._listener.own_user(settings.user) is None
+            settings.arguments_win and self._listener.find_listener_user(settings.user) is None
         ):
             await self._listener.open(
                 settings.listen, settings.user, settings.server_password.reveal()
@@ -363,7 +365,7 @@ class ConfiguredListener:
         if settings.listen is None or stored is None or not stored.started:
             return ""
         is_there = stored.address == str(settings.listen)
-        if is_there and self._listener.own_user(settings.user) is not None:
+        if is_there and self._listener.find_listener_user(settings.user) is not None:
             return ""
         return (
             f"{settings.key}server: address or user of this node's listener differ from the log, "

@@ -16,12 +16,12 @@ from typing import Final
 from kingbus import log
 from kingbus.security.secrets import Secret
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import PASSWORDS_FILE
+from kingbus.storage.layout import PASSWORD_DIGESTS_FILE
 
 _log = log.get_logger("daemon")
 
 _SALT_BYTES: Final = 16
-_COST: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
+_SCRYPT_PARAMETERS: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
 """The scrypt parameters. A digest takes 16 MiB and about 50 ms, as for a listener's users."""
 
 
@@ -42,12 +42,12 @@ class PasswordMemory:
         if known is None:
             return None
         salt, digest = known[:_SALT_BYTES], known[_SALT_BYTES:]
-        return hmac.compare_digest(_digest(password, salt), digest)
+        return hmac.compare_digest(_scrypt_digest(password, salt), digest)
 
     def keep(self, name: str, password: Secret) -> None:
         """Remember `password` for `name`, replacing the previous password. Raises StorageError."""
         salt = secrets.token_bytes(_SALT_BYTES)
-        digest = salt + _digest(password, salt)
+        digest = salt + _scrypt_digest(password, salt)
         with self._lock:
             self._digests[name] = digest
             self._write()
@@ -63,10 +63,10 @@ class PasswordMemory:
 
     def _write(self) -> None:
         text = json.dumps({name: each.hex() for name, each in self._digests.items()}, indent=2)
-        self._directory.write_file(PASSWORDS_FILE, f"{text}\n".encode(), mode=0o600)
+        self._directory.write_file(PASSWORD_DIGESTS_FILE, f"{text}\n".encode(), mode=0o600)
 
     def _read(self) -> dict[str, bytes]:
-        path = self._directory.path / PASSWORDS_FILE
+        path = self._directory.path / PASSWORD_DIGESTS_FILE
         try:
             return {
                 name: bytes.fromhex(text) for name, text in json.loads(path.read_bytes()).items()
@@ -82,5 +82,5 @@ class PasswordMemory:
             return {}
 
 
-def _digest(password: Secret, salt: bytes) -> bytes:
-    return hashlib.scrypt(password.reveal().encode(), salt=salt, **_COST)
+def _scrypt_digest(password: Secret, salt: bytes) -> bytes:
+    return hashlib.scrypt(password.reveal().encode(), salt=salt, **_SCRYPT_PARAMETERS)

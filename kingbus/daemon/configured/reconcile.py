@@ -9,20 +9,22 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 from kingbus import log
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.side_tasks import SideTasks
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import SecretError
 
 _log = log.get_logger("daemon")
 
-INTERVAL_SECONDS = 1.0  # The steps also run at this interval, because some changes set no event.
+RECONCILE_INTERVAL_SECONDS = (
+    1.0  # The steps also run at this interval, because some changes set no event.
+)
 
-Step = Callable[[], Awaitable[None]]
+ReconcileStep = Callable[[], Awaitable[None]]
 
 
 async def reconcile(
-    steps: Mapping[str, Step], changed: Callable[[], trio.Event], tasks: SideTasks
+    steps: Mapping[str, ReconcileStep], changed: Callable[[], trio.Event], tasks: SideTasks
 ) -> None:
     """Run the steps in order, repeatedly, until cancelled.
 
@@ -44,5 +46,5 @@ async def reconcile(
                     raise
                 except KingbusError as error:
                     _log.info("postponed", what=what, reason=error.explain())
-        with trio.move_on_at(next_beat(INTERVAL_SECONDS)):
+        with trio.move_on_at(next_aligned_time(RECONCILE_INTERVAL_SECONDS)):
             await next_change.wait()

@@ -10,27 +10,27 @@
 
 from typing import Final
 
-STANDING: Final = "copy-standing"
-OFFER: Final = "copy-offer"
-READ: Final = "copy-read"
-END: Final = "copy-end"
+DONOR_STATUS_METHOD: Final = "copy-standing"
+OFFER_FILES_METHOD: Final = "copy-offer"
+READ_FILE_METHOD: Final = "copy-read"
+END_OFFER_METHOD: Final = "copy-end"
 
 QUIET, BUSY = b"\0", b"\1"
 """The first byte of a READ reply. BUSY means that semi-sync commits are arriving at the donor, so
 the recipient has to pause between reads.
 """
 
-UNKNOWN_STATUS: Final = 404
+UNKNOWN_METHOD_STATUS: Final = 404
 """The status from a member that is too old to know these methods."""
-UNFIT_STATUS: Final = 409
-STALE_STATUS: Final = 410
+UNUSABLE_DONOR_STATUS: Final = 409
+EXPIRED_OFFER_STATUS: Final = 410
 """The reply status when the donor has released the files that it offered for copying. The recipient
 may ask for a new offer.
 """
 
-CHUNK_BYTES: Final = (1 << 20) - 4096
+READ_BYTES_MAX: Final = (1 << 20) - 4096
 """The largest read that a donor answers: as many whole pages as fit into a reply."""
-BUSY_CHUNK_BYTES: Final = 256 << 10
+BUSY_READ_BYTES_MAX: Final = 256 << 10
 """The largest read that a busy donor answers. It blocks the event loop for less than a commit
 takes.
 

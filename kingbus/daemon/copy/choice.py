@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-ENTRIES_MIN: Final = 20_000
+COPY_BACKLOG_ENTRIES_MIN: Final = 20_000
 """The smallest backlog of log entries that is worth a copy.
 
 Replaying this many entries takes about 3 s, several times as long as reopening the node.
 """
 INDEX_ROWS_PER_REPLAY: Final = 20
 """Replaying one entry costs at least as much as copying the index rows of this many entries."""
-DISTANCE_SECONDS: Final = 0.03
+ROUND_TRIP_TOLERANCE_SECONDS: Final = 0.03
 """Round-trip times within this difference count as equal, since load alone varies them as much."""
 
 
@@ -58,7 +58,7 @@ def rank_donors(
     def cost(member_id: int) -> tuple[int, ...]:
         peer = peers[member_id]
         lag = (newest - peer.applied) // entries_min
-        distance = int((round_trips[member_id] - nearest) / DISTANCE_SECONDS)
+        distance = int((round_trips[member_id] - nearest) / ROUND_TRIP_TOLERANCE_SECONDS)
         return lag, distance, peer.leads, peer.recipients, member_id
 
     return sorted(willing, key=cost)

@@ -15,12 +15,12 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.state.command import COPY_VERSION
+from kingbus.state.command import SEGMENT_COPY_VERSION
 from kingbus.storage.copy.donor import Donor
 from kingbus.storage.copy.errors import StaleOfferError
 from kingbus.storage.errors import StorageError
@@ -32,12 +32,12 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
-IDLE_SECONDS_MAX: Final = 120.0
+OFFER_IDLE_SECONDS_MAX: Final = 120.0
 """An unused offer of files ends after this time.
 
 The time is long because a recipient is silent while it verifies a file or the index.
 """
-BUSY_SECONDS: Final = 0.25
+BUSY_AFTER_COMMIT_SECONDS: Final = 0.25
 """The node counts as busy for this long after a commit."""
 
 
@@ -80,50 +80,53 @@ class DonorService:
         self._offering = trio.Lock()
         self._seen_applied = 0
         self._busy_until = float("-inf")
-        transport.register(calls.STANDING, self._handle_standing)
-        transport.register(calls.OFFER, self._handle_offer)
-        transport.register(calls.READ, self._handle_read)
-        transport.register(calls.END, self._handle_end)
+        transport.register(calls.DONOR_STATUS_METHOD, self._handle_donor_status)
+        transport.register(calls.OFFER_FILES_METHOD, self._handle_offer)
+        transport.register(calls.READ_FILE_METHOD, self._handle_read)
+        transport.register(calls.END_OFFER_METHOD, self._handle_end)
 
     async def run(self) -> None:
         """End the offers that are abandoned or hold too much space, until cancelled."""
         try:
             while True:
-                await trio.sleep_until(next_beat(POLL_SECONDS))
+                await trio.sleep_until(next_aligned_time(POLL_SECONDS))
                 for member_id, gift in list(self._gifts.items()):
-                    if await self._is_over(member_id, gift) and self._gifts.get(member_id) is gift:
+                    if (
+                        await self._should_end_offer(member_id, gift)
+                        and self._gifts.get(member_id) is gift
+                    ):
                         await self._end(member_id)
-                await self._charge_reserve()
+                await self._account_for_offered_bytes()
         finally:
             with trio.CancelScope(shield=True):
                 async with self._offering:
                     for member_id in list(self._gifts):
                         await self._end(member_id)
 
-    async def _is_over(self, member_id: int, gift: _OpenOffer) -> bool:
-        is_idle = trio.current_time() > gift.used_at + IDLE_SECONDS_MAX
+    async def _should_end_offer(self, member_id: int, gift: _OpenOffer) -> bool:
+        is_idle = trio.current_time() > gift.used_at + OFFER_IDLE_SECONDS_MAX
         if is_idle or self._node.peers.has_ended(member_id):
             return True
         gift.held_bytes = await self._runner(gift.donor.held_bytes)
         return gift.held_bytes > self._store.index_bytes + 2 * self._store.segment_bytes
 
-    async def _charge_reserve(self) -> None:
+    async def _account_for_offered_bytes(self) -> None:
         held = sum(each.held_bytes for each in self._gifts.values())
         if held:
             # Ignore a disk error here, because the next write to the log reports it.
             with suppress(OSError):
-                await self._runner(partial(self._store.lend_room, held, to="offers"))
+                await self._runner(partial(self._store.reserve_temporary_space, held, to="offers"))
         else:
-            self._store.lend_room(0, to="offers")
+            self._store.reserve_temporary_space(0, to="offers")
 
     async def _end(self, member_id: int) -> None:
         if (gift := self._gifts.pop(member_id, None)) is not None:
             with trio.CancelScope(shield=True):
                 await self._runner(gift.donor.close)
 
-    def _refusal(self) -> str:
+    def _reason_not_to_donate(self) -> str:
         node = self._node
-        if self._lowest_version() < COPY_VERSION:
+        if self._lowest_version() < SEGMENT_COPY_VERSION:
             # Refuse during an upgrade, because the recipient may still be downgraded to a version
             # that cannot read the copied files.
             return "a member runs an older version"
@@ -133,13 +136,13 @@ class DonorService:
             return "the donor is catching up itself"
         return ""
 
-    async def _handle_standing(self, caller: int, _body: bytes) -> bytes:
+    async def _handle_donor_status(self, caller: int, _body: bytes) -> bytes:
         standing = DonorStatus(
             first=self._store.first_index(),
             applied=self._node.applied,
             leads=self._node.role == "leader",
             recipients=len(self._gifts.keys() - {caller}),
-            refusal=self._refusal(),
+            refusal=self._reason_not_to_donate(),
         )
         return json.dumps(asdict(standing)).encode()
 
@@ -147,9 +150,9 @@ class DonorService:
         token = _request(body, token=int)["token"]
         async with self._offering:
             await self._end(caller)
-            if refusal := self._refusal():
-                raise CallRefusedError(calls.UNFIT_STATUS, refusal)
-            with _as_refusal():
+            if refusal := self._reason_not_to_donate():
+                raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, refusal)
+            with _refuse_call_on_storage_error():
                 donor = await self._runner(Donor, self._data_dir, self._store, self._database)
             self._gifts[caller] = _OpenOffer(token=token, donor=donor, used_at=trio.current_time())
         self._seen_applied = self._node.applied
@@ -158,38 +161,43 @@ class DonorService:
 
     async def _handle_read(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int, name=str, offset=int, length=int)
-        gift, now = self._open_offer(caller, asked["token"]), trio.current_time()
+        gift, now = self._require_open_offer(caller, asked["token"]), trio.current_time()
         if self._node.applied != self._seen_applied:
-            self._seen_applied, self._busy_until = self._node.applied, now + BUSY_SECONDS
+            self._seen_applied, self._busy_until = (
+                self._node.applied,
+                now + BUSY_AFTER_COMMIT_SECONDS,
+            )
         is_busy = now < self._busy_until and self._are_commits_waiting()
-        length = min(asked["length"], calls.BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
+        length = min(
+            asked["length"], calls.BUSY_READ_BYTES_MAX if is_busy else calls.READ_BYTES_MAX
+        )
         async with gift.reading:
-            donor = self._open_offer(
+            donor = self._require_open_offer(
                 caller,
                 asked["token"],
                 # Look up the offer again, because it may have ended during the wait for the lock.
             ).donor
-            with _as_refusal():
+            with _refuse_call_on_storage_error():
                 data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
     async def _handle_end(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int)
-        donor = self._open_offer(caller, asked["token"]).donor
+        donor = self._require_open_offer(caller, asked["token"]).donor
         del self._gifts[caller]
         try:
             if isinstance(index := asked.get("damaged"), int):
-                with _as_refusal():
+                with _refuse_call_on_storage_error():
                     await self._runner(donor.check, index)
         finally:
             with trio.CancelScope(shield=True):
                 await self._runner(donor.close)
         return b""
 
-    def _open_offer(self, caller: int, token: int) -> _OpenOffer:
+    def _require_open_offer(self, caller: int, token: int) -> _OpenOffer:
         gift = self._gifts.get(caller)
         if gift is None or gift.token != token:
-            raise CallRefusedError(calls.STALE_STATUS, "the offer has ended")
+            raise CallRefusedError(calls.EXPIRED_OFFER_STATUS, "the offer has ended")
         gift.used_at = trio.current_time()
         return gift
 
@@ -209,10 +217,10 @@ def _request(body: bytes, **types: type) -> dict[str, Any]:
 
 
 @contextmanager
-def _as_refusal() -> Iterator[None]:
+def _refuse_call_on_storage_error() -> Iterator[None]:
     try:
         yield
     except StaleOfferError as error:
-        raise CallRefusedError(calls.STALE_STATUS, str(error)) from error
+        raise CallRefusedError(calls.EXPIRED_OFFER_STATUS, str(error)) from error
     except StorageError as error:
-        raise CallRefusedError(calls.UNFIT_STATUS, str(error)) from error
+        raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, str(error)) from error

@@ -13,7 +13,7 @@ from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, ReadAhead
-from kingbus.health.summary import copy_text
+from kingbus.health.summary import describe_copy_progress
 from kingbus.node.machine import Runner
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
@@ -26,10 +26,10 @@ from kingbus.transport.transport import Transport
 
 _log = log.get_logger("copy")
 
-OFFER_SECONDS_MAX: Final = 30.0
+OFFER_CALL_SECONDS_MAX: Final = 30.0
 READ_SECONDS_MAX: Final = 10.0
-END_SECONDS_MAX: Final = 1.0
-REPORT_SECONDS: Final = 5.0
+END_CALL_SECONDS_MAX: Final = 1.0
+PROGRESS_LOG_SECONDS: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +80,7 @@ class Download:
         Raises a StorageError or TransportError on failure. Files that were already downloaded are
         kept for the next attempt.
         """
-        offer = Offer.decode(await self._call(calls.OFFER, OFFER_SECONDS_MAX))
+        offer = Offer.decode(await self._call(calls.OFFER_FILES_METHOD, OFFER_CALL_SECONDS_MAX))
         damaged = None
         try:
             staging = await self._runner(partial(Staging, data_dir, offer, store, keys=keys))
@@ -96,7 +96,7 @@ class Download:
             raise
         finally:
             with suppress(TransportError, StaleOfferError, UnfitOfferError):
-                await self._call(calls.END, END_SECONDS_MAX, damaged=damaged)
+                await self._call(calls.END_OFFER_METHOD, END_CALL_SECONDS_MAX, damaged=damaged)
         return StagedCopy(offer=offer, donor=self._donor, needs_trim=needs_trim)
 
     async def _download_files(self, staging: Staging) -> None:
@@ -125,7 +125,9 @@ class Download:
             # Update the progress now, because an earlier attempt may have downloaded a part of this
             # file.
             self._note_progress(staging)
-            reads.plan([wanted, *await self._runner(staging.upcoming, BUFFERED_READS_MAX)])
+            reads.plan(
+                [wanted, *await self._runner(staging.list_files_to_prefetch, BUFFERED_READS_MAX)]
+            )
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
                 data = await reads.take()
@@ -136,7 +138,11 @@ class Download:
 
     async def _read(self, part: MissingRange) -> bytes:
         return await self._call(
-            calls.READ, READ_SECONDS_MAX, name=part.name, offset=part.offset, length=part.length
+            calls.READ_FILE_METHOD,
+            READ_SECONDS_MAX,
+            name=part.name,
+            offset=part.offset,
+            length=part.length,
         )
 
     def _note_progress(self, staging: Staging) -> None:
@@ -148,8 +154,8 @@ class Download:
             donor=self._donor, done_bytes=done, total_bytes=total, seconds_left=left
         )
         if now >= self._report_at and self._fetched:
-            self._report_at = now + REPORT_SECONDS
-            _log.info(copy_text(self._donor, done, total, left))
+            self._report_at = now + PROGRESS_LOG_SECONDS
+            _log.info(describe_copy_progress(self._donor, done, total, left))
 
     async def _call(self, method: str, seconds: float, **fields: object) -> bytes:
         body = json.dumps({"token": self._token, **fields}).encode()
@@ -157,8 +163,8 @@ class Download:
         match reply.status:
             case 200:
                 return reply.body
-            case calls.STALE_STATUS:
+            case calls.EXPIRED_OFFER_STATUS:
                 raise StaleOfferError(reply.message)
-            case calls.UNFIT_STATUS:
+            case calls.UNUSABLE_DONOR_STATUS:
                 raise UnfitOfferError(reply.message)
         raise PeerUnreachableError(reply.message)

@@ -22,17 +22,17 @@ from kingbus.storage.errors import StorageError
 from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 
-READS_MAX: Final = CONNECTIONS_MAX
+READS_IN_FLIGHT_MAX: Final = CONNECTIONS_MAX
 """The maximum number of reads in flight."""
-BUFFERED_READS_MAX: Final = 2 * READS_MAX
+BUFFERED_READS_MAX: Final = 2 * READS_IN_FLIGHT_MAX
 """The maximum number of reads that are in flight or wait to be stored. They total 8 MiB."""
 READS_PER_WRITE_MAX: Final = 4
 """The maximum number of replies that one write stores. Merging replies saves thread switches."""
-FIRST_READS: Final = 4
+INITIAL_READS_IN_FLIGHT: Final = 4
 """The limit of reads in flight before the first reply shows how fast the link is."""
 QUIET_READS_MIN: Final = 4
 """The fewest reads in flight while no semi-sync commits arrive, so that both sides work at once."""
-NEAR_SECONDS: Final = 0.01
+IGNORED_ROUND_TRIP_SECONDS: Final = 0.01
 """This much of a measured round trip is ignored, so that a loaded donor does not seem distant."""
 ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
 """One read is kept in flight for each such interval in the round-trip time, enough for 100 MB/s.
@@ -60,7 +60,7 @@ class ReadWindow:
     def __init__(self, round_trip_seconds: float) -> None:
         self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
         self._busy_read_seconds_max = round_trip_seconds + BUSY_QUEUE_SECONDS
-        self._for_link = FIRST_READS
+        self._for_link = INITIAL_READS_IN_FLIGHT
         self._is_donor_busy = True
 
     @property
@@ -77,7 +77,7 @@ class ReadWindow:
         if seconds > (self._busy_read_seconds_max if is_donor_busy else SLOW_READ_SECONDS):
             self._for_link = max(1, self.size // 2)
         else:
-            self._for_link = min(READS_MAX, self.size + 1)
+            self._for_link = min(READS_IN_FLIGHT_MAX, self.size + 1)
         self._is_donor_busy = is_donor_busy
 
 
@@ -105,7 +105,7 @@ class ReadAhead:
     ) -> None:
         self._nursery = nursery
         self._ask = ask
-        self._round_trip_seconds = max(0, round_trip_seconds - NEAR_SECONDS)
+        self._round_trip_seconds = max(0, round_trip_seconds - IGNORED_ROUND_TRIP_SECONDS)
         self._window = ReadWindow(self._round_trip_seconds)
         self._chunk_bytes = chunk_bytes
         self._running = 0
@@ -118,10 +118,10 @@ class ReadAhead:
 
         Reads that were started for the previous plan are kept if the new plan begins with them.
         """
-        self._unasked = self._split(ranges)
+        self._unasked = self._split_into_chunks(ranges)
         if list(islice(self._unasked, len(self._reads))) != [each.part for each in self._reads]:
             self._reads.clear()
-            self._unasked = self._split(ranges)
+            self._unasked = self._split_into_chunks(ranges)
 
     async def take(self) -> bytes:
         """Return the next bytes of the plan, all of one file, or raise the error of their read."""
@@ -147,7 +147,7 @@ class ReadAhead:
             self._reads.append(_Read(part))
             self._nursery.start_soon(self._run, self._reads[-1])
 
-    def _split(self, ranges: Sequence[MissingRange]) -> Iterator[MissingRange]:
+    def _split_into_chunks(self, ranges: Sequence[MissingRange]) -> Iterator[MissingRange]:
         for each in ranges:
             end = each.offset + each.length
             for offset in range(each.offset, end, self._chunk_bytes):

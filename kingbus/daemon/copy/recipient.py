@@ -17,9 +17,14 @@ import trio
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.backoff import Backoff
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.choice import ENTRIES_MIN, DonorStatus, is_copy_worthwhile, rank_donors
+from kingbus.daemon.copy.choice import (
+    COPY_BACKLOG_ENTRIES_MIN,
+    DonorStatus,
+    is_copy_worthwhile,
+    rank_donors,
+)
 from kingbus.daemon.copy.download import Download, StagedCopy
 from kingbus.errors import KingbusError
 from kingbus.node.machine import Runner
@@ -27,7 +32,7 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import StaleOfferError
 from kingbus.storage.copy.staging import discard
-from kingbus.storage.directory import remove_damaged_states
+from kingbus.storage.directory import remove_damaged_databases
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.transport.errors import TransportError
@@ -37,7 +42,7 @@ _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 2.0
-SURVEY_ROUNDS: Final = 4
+ROUND_TRIP_SAMPLES: Final = 4
 """Each peer is asked this many times, and its quickest answer is taken as the round-trip time.
 
 The first call may have to open a connection, and any call may find the peer busy.
@@ -49,7 +54,7 @@ files it can copy.
 """
 FAILED_ATTEMPTS_MAX: Final = 5
 """A donor is abandoned after this many failed attempts that made no progress."""
-AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX = 10.0, 600.0
+COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX = 10.0, 600.0
 """The range of the backoff before a member that found no donor, and replays instead, asks again."""
 
 
@@ -69,8 +74,8 @@ class Recipient:
         runner: Runner,
         keys: Keyring | None = None,
         needs_index: bool = False,
-        entries_min: int = ENTRIES_MIN,
-        chunk_bytes: int = calls.BUSY_CHUNK_BYTES,
+        entries_min: int = COPY_BACKLOG_ENTRIES_MIN,
+        chunk_bytes: int = calls.BUSY_READ_BYTES_MAX,
     ) -> None:
         self._data_dir = data_dir
         self._node = node
@@ -97,25 +102,25 @@ class Recipient:
         Returns only when the node has to be closed to install the copy, which usually never
         happens.
         """
-        again = Backoff(AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX)
+        again = Backoff(COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX)
         self._gate.entries_min = self._entries_min
         while True:
             while not self._is_far_behind():
                 again.reset()
                 self._gate.entries_min = self._entries_min
                 if self._node.lag.now().has_caught_up:
-                    await self._discard()
-                with trio.move_on_at(next_beat(POLL_SECONDS)):
+                    await self._discard_staged_files()
+                with trio.move_on_at(next_aligned_time(POLL_SECONDS)):
                     await self._gate.declined.wait()
             staged = None
             try:
-                staged = await self._stage()
+                staged = await self._download_from_any_donor()
             finally:
                 if staged is None:
                     self._gate.entries_min, self._download = 0, None
             if staged is not None:
                 return staged
-            await self._discard()
+            await self._discard_staged_files()
             await trio.sleep(again.next())
 
     def _is_far_behind(self) -> bool:
@@ -123,22 +128,26 @@ class Recipient:
         committed = max(status.committed, self._gate.committed)
         return self._needs_index or committed - status.applied >= self._entries_min
 
-    async def _discard(self) -> None:
+    async def _discard_staged_files(self) -> None:
         if self._may_have_staged:
             self._may_have_staged = False
             await self._runner(discard, self._data_dir)
 
-    async def _stage(self) -> StagedCopy | None:
+    async def _download_from_any_donor(self) -> StagedCopy | None:
         """Download a copy, trying one donor after another. Return None to catch up by Raft
         instead.
         """
         setbacks = Counter[int]()
         least_left, waits_since = float("inf"), trio.current_time()
         while self._is_far_behind():
-            peers = await self._survey()
-            donors = [each for each in self._donors(peers) if setbacks[each] < FAILED_ATTEMPTS_MAX]
+            peers = await self._survey_possible_donors()
+            donors = [
+                each
+                for each in self._worthwhile_donor_ids(peers)
+                if setbacks[each] < FAILED_ATTEMPTS_MAX
+            ]
             if donors:
-                if not await self._may_pause():
+                if not await self._may_pause_raft():
                     break
                 donor_id = min(donors, key=lambda each: setbacks[each] // 2)
                 try:
@@ -166,7 +175,7 @@ class Recipient:
             await trio.sleep(RETRY_SECONDS)
         return None
 
-    async def _may_pause(self) -> bool:
+    async def _may_pause_raft(self) -> bool:
         """Return whether this member may pause Raft for a copy.
 
         A leader first tries to transfer its leadership. If the transfer fails, the leader copies
@@ -177,7 +186,7 @@ class Recipient:
                 await self._node.handover.transfer(None)
         return not self._node.leadership.is_ready
 
-    def _donors(self, peers: dict[int, DonorStatus]) -> list[int]:
+    def _worthwhile_donor_ids(self, peers: dict[int, DonorStatus]) -> list[int]:
         applied, entries_min = self._node.applied, self._entries_min
         return [
             each
@@ -186,15 +195,15 @@ class Recipient:
             or is_copy_worthwhile(peers[each], applied=applied, entries_min=entries_min)
         ]
 
-    async def _survey(self) -> dict[int, DonorStatus]:
+    async def _survey_possible_donors(self) -> dict[int, DonorStatus]:
         """Return the reports of the peers that answer, and measure the round trip to each peer.
 
         The list of peers comes from the transport, because the applied membership may be too old.
         """
         self._round_trips = {}
         found = await self._ask_peers(self._transport.peer_names())
-        if self._donors(found):
-            for _ in range(SURVEY_ROUNDS - 1):
+        if self._worthwhile_donor_ids(found):
+            for _ in range(ROUND_TRIP_SAMPLES - 1):
                 found = await self._ask_peers(found)
         return found
 
@@ -205,7 +214,7 @@ class Recipient:
             with suppress(TransportError):
                 began = trio.current_time()
                 reply = await self._transport.call(
-                    member_id, calls.STANDING, b"", ASK_SECONDS_MAX, repeatable=True
+                    member_id, calls.DONOR_STATUS_METHOD, b"", ASK_SECONDS_MAX, repeatable=True
                 )
                 took = trio.current_time() - began
                 self._round_trips[member_id] = min(took, self._round_trips.get(member_id, took))
@@ -214,7 +223,7 @@ class Recipient:
                     found[member_id] = DonorStatus(
                         **{f.name: said[f.name] for f in fields(DonorStatus)}
                     )
-                elif reply.status == calls.UNKNOWN_STATUS:
+                elif reply.status == calls.UNKNOWN_METHOD_STATUS:
                     found[member_id] = DonorStatus(refusal="a member runs an older version")
 
         async with trio.open_nursery() as nursery:
@@ -236,5 +245,5 @@ class Recipient:
             chunk_bytes=self._chunk_bytes,
         )
         with self._gate.copying():
-            await self._runner(remove_damaged_states, self._data_dir)
+            await self._runner(remove_damaged_databases, self._data_dir)
             return await self._download.run(self._data_dir, self._store, self._keys)

@@ -8,17 +8,17 @@ from functools import partial
 from pathlib import Path
 
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
 from kingbus.archive.backup_mirror import BackupMirror
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.checks import ArchiveChecks
-from kingbus.archive.cleanup import Housekeeping
+from kingbus.archive.cleanup import ArchiveCleaner
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.dumper import ArchiveDumper
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.archive.key_watch import KeyWatch
-from kingbus.archive.over_limit import over_limit
+from kingbus.archive.over_limit import build_over_limit_problem
 from kingbus.archive.reads import ArchiveReads, ReadTrackingStore
 from kingbus.archive.store import Store
 from kingbus.config import ArchiveSection
@@ -30,11 +30,11 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.replicas.server.context import Dumper
 from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.retention.protocols import MemberCalls
-from kingbus.retention.replica_needs import ARCHIVE
+from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
 from kingbus.security.secrets import Secret
 from kingbus.threads import Threads
 
-ENCRYPTION_VERSION = 11
+ARCHIVE_ENCRYPTION_VERSION = 11
 """The first log version whose members support encrypted archives."""
 WRITING_THREADS = 3
 """The threads that write to the archive: one each for closed files, the open file and the
@@ -55,12 +55,12 @@ def open_store(options: Options) -> EncryptingStore:
     keys, encrypt = options.credentials.archive_keys, archive.encrypt
     assert encrypt is None or keys is not None
     reads_clear = None if encrypt is None else encrypt.read_clear
-    return EncryptingStore(_bare_store(options, archive), keys, reads_clear=reads_clear)
+    return EncryptingStore(_open_unencrypted_store(options, archive), keys, reads_clear=reads_clear)
 
 
-def _bare_store(options: Options, archive: ArchiveSection) -> Store:
+def _open_unencrypted_store(options: Options, archive: ArchiveSection) -> Store:
     if not archive.is_s3:
-        return DirectoryStore(_path(archive), owner=options.config.name)
+        return DirectoryStore(_archive_directory(archive), owner=options.config.name)
     from kingbus.archive.s3 import S3Store
 
     credentials = options.credentials
@@ -74,7 +74,7 @@ def _bare_store(options: Options, archive: ArchiveSection) -> Store:
     )
 
 
-def _path(archive: ArchiveSection) -> Path:
+def _archive_directory(archive: ArchiveSection) -> Path:
     return Path(archive.to)
 
 
@@ -126,7 +126,7 @@ class Archiving:
         )
         self.archiver.also["backups"] = self.backups.refresh
         runner = Threads(MAINTENANCE_THREADS, abandoned=True)
-        self._housekeeping = Housekeeping(
+        self._housekeeping = ArchiveCleaner(
             log=relay,
             catalogue=self._catalogue,
             runner=runner,
@@ -149,8 +149,8 @@ class Archiving:
                 store,
                 Threads(1, abandoned=True),
                 load=partial(read_archive_keys, archive.encrypt.key_file),
-                too_old=partial(view.members_before, ENCRYPTION_VERSION),
-                knows_versions=view.knows_versions,
+                too_old=partial(view.members_below_version, ARCHIVE_ENCRYPTION_VERSION),
+                knows_versions=view.knows_member_versions,
             )
             self.archiver.also["keys"] = self._keys.step
 
@@ -161,11 +161,11 @@ class Archiving:
             yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
         if self.archiver.key_error:
             yield Problem(code="archive-key", text=self.archiver.key_error)
-        if (excess := self._housekeeping.lasting_excess) is not None:
-            yield over_limit(excess)
-        if UNKNOWN_BACKUPS_NAME in self._relay.state.backups and not self._keep.is_all:
+        if (excess := self._housekeeping.lasting_over_limit_reason) is not None:
+            yield build_over_limit_problem(excess)
+        if UNKNOWN_BACKUPS_NAME in self._relay.state.backups and not self._keep.keeps_everything:
             action = "register the backups again with kingbus backup note"
-            yield Problem(code=OTHER, text=UNKNOWN_TEXT, action=action)
+            yield Problem(code=OTHER, text=UNKNOWN_BACKUPS_WARNING, action=action)
 
     def readers(self) -> Iterator[tuple[str, str]]:
         """Yield, on the leader, the oldest file that the archiver still has to read.
@@ -174,7 +174,7 @@ class Archiving:
         """
         files = self._relay.state.files
         if files and self._view.leads():
-            yield ARCHIVE, (self.archiver.behind() or files[-1:])[0].served_name
+            yield ARCHIVE_READER_NAME, (self.archiver.behind() or files[-1:])[0].served_name
 
     def served(self, dumper: Dumper, properties: ServedProperties) -> Dumper:
         """Wrap `dumper` so that it also serves archived files, if `archive.serve` is set.

@@ -12,14 +12,19 @@ from functools import partial
 import trio
 
 from kingbus import log
-from kingbus.admin.keys.cluster_key import CALL_METHOD as KEY_METHOD
-from kingbus.admin.status.cluster_status import END_METHOD, END_SECONDS_MAX
-from kingbus.daemon.tls.peer_tls import PeerTls, identity_of
+from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
+from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
+from kingbus.daemon.tls.peer_tls import PeerTls, certificate_identity
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import listen
 from kingbus.node.bootstrap import JOIN_SECONDS_MAX, BootstrapResult
-from kingbus.node.dial_back import TOKEN_BYTES, answer_dial_back, is_successor, token_of
+from kingbus.node.dial_back import (
+    DIAL_BACK_TOKEN_BYTES,
+    answer_dial_back,
+    dial_back_token,
+    is_replacement_member,
+)
 from kingbus.node.discovery import ASK_SECONDS_MAX, ClusterAnswer, ask_cluster
 from kingbus.node.errors import BootstrapError
 from kingbus.pb import peer_pb2
@@ -37,7 +42,7 @@ _log = log.get_logger("daemon")
 _PAUSE_SECONDS = 0.25
 
 
-class PeerQuestions:
+class StartupPeerClient:
     """Sends the requests that a starting node makes to the other members.
 
     `secret` is the configured cluster key, if any. With `is_strict`, certificates are required from
@@ -67,9 +72,9 @@ class PeerQuestions:
         self._key = secret
         self._is_strict = is_strict
         self._announced = announced
-        self._security = PeerTls(None, secret=lambda: self._key, trust=self._trust)
+        self._security = PeerTls(None, secret=lambda: self._key, trust=self._trusted_authorities)
 
-    def _trust(self) -> Trust | None:
+    def _trusted_authorities(self) -> Trust | None:
         return Trust.of(self._key, self._announced) if self._key is not None else None
 
     @property
@@ -115,11 +120,11 @@ class PeerQuestions:
             raise
 
     async def _report_exit(self, prepared: BootstrapResult, reason: bytes) -> None:
-        own, hello = prepared.identity.member_id, _hello(prepared.identity)
+        own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
         security = PeerTls(
-            identity_of(prepared.identity),
+            certificate_identity(prepared.identity),
             secret=lambda: self._key,
-            trust=self._trust,
+            trust=self._trusted_authorities,
             seen=self._security.seen,
         )
 
@@ -127,9 +132,9 @@ class PeerQuestions:
             with suppress(TransportError):
                 await call_url(
                     url,
-                    END_METHOD,
+                    EXIT_REPORT_RPC_METHOD,
                     reason,
-                    timeout_seconds=END_SECONDS_MAX,
+                    timeout_seconds=EXIT_REPORT_SECONDS_MAX,
                     hello=hello,
                     dial=security.dial,
                 )
@@ -149,11 +154,11 @@ class PeerQuestions:
         cluster = prepared.foreseen
         assert cluster is not None
         own = cluster.require(prepared.identity.member_id)
-        if self._listens is None or not is_successor(own, cluster):
+        if self._listens is None or not is_replacement_member(own, cluster):
             return await self._fetch_key(prepared)
-        secret = secrets.token_bytes(TOKEN_BYTES)
+        secret = secrets.token_bytes(DIAL_BACK_TOKEN_BYTES)
         answer = partial(
-            answer_dial_back, name=self._name, token=token_of(secret), security=PeerTls(None)
+            answer_dial_back, name=self._name, token=dial_back_token(secret), security=PeerTls(None)
         )
         with listen(self._listens, what="peer-url") as opened:
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
@@ -173,7 +178,7 @@ class PeerQuestions:
         Several members are tried, because a member may not know this node yet.
         """
         assert prepared.foreseen is not None
-        own, hello = prepared.identity.member_id, _hello(prepared.identity)
+        own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
         urls = [url for each in prepared.foreseen if each.id != own for url in each.peer_urls]
         problem = "there is no other member"
         with trio.move_on_after(JOIN_SECONDS_MAX):
@@ -219,7 +224,7 @@ class PeerQuestions:
         return self._key if is_strict else None
 
 
-def _hello(identity: Identity) -> peer_pb2.Hello:
+def _build_hello_message(identity: Identity) -> peer_pb2.Hello:
     hello = stranger_hello()
     hello.cluster_id, hello.sender = identity.cluster_id, identity.member_id
     return hello

@@ -35,19 +35,19 @@ from kingbus.inputs.addresses import Address, Url
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import parse_initial_cluster
 from kingbus.net.sockets import bind, listen
-from kingbus.node.bootstrap import check_owner, is_marked_removed, joined_cluster
-from kingbus.node.dial_back import TOKEN_BYTES, answer_dial_back
+from kingbus.node.bootstrap import check_directory_owner, is_marked_removed, read_joined_membership
+from kingbus.node.dial_back import DIAL_BACK_TOKEN_BYTES, answer_dial_back
 from kingbus.security.secrets import KeyNotKeptError
-from kingbus.state.retention import segment_bytes_within
+from kingbus.state.retention import limit_segment_size
 from kingbus.storage.directory import DataDirectory, Identity, read_identity_file
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import JOINED_FILE, KEY_FILE
-from kingbus.texts import shell_arguments
+from kingbus.storage.layout import JOINED_MEMBERS_FILE, KEY_FILE
+from kingbus.texts import format_shell_arguments
 
 _log = log.get_logger("daemon")
 
 # This timeout is generous, because a running member answers in milliseconds.
-GREET_SECONDS_MAX = 5.0
+STATUS_REQUEST_SECONDS_MAX = 5.0
 
 
 class JoinRefusedError(KingbusError):
@@ -68,7 +68,7 @@ class Joining:
     def cluster_id(self) -> int:
         """Ask the member for the id of the cluster to join. Blocks. Raises AdminApiError."""
         if self.token is None:
-            return cluster_of(self.api)
+            return fetch_cluster_id(self.api)
         return Introduction.ask(self.api, self.token).cluster_id
 
 
@@ -83,18 +83,21 @@ async def joined(
     errors of the API and of listening.
     """
     with joining.api:
-        if directory.has_log or await _in_thread(joined_cluster, directory) is not None:
+        if (
+            directory.has_log
+            or await _run_in_abandonable_thread(read_joined_membership, directory) is not None
+        ):
             _log.info(
                 "this data directory belongs to a member already; starting it without joining"
             )
             await _check_member_cluster(joining, config, directory.identity)
             return config
-        check_owner(
+        check_directory_owner(
             config.name,
             directory.identity,
-            is_removed=await _in_thread(is_marked_removed, directory),
+            is_removed=await _run_in_abandonable_thread(is_marked_removed, directory),
         )
-        await _in_thread(_check_can_start, config, directory)
+        await _run_in_abandonable_thread(_check_can_start, config, directory)
         try:
             members = await _request_membership(
                 joining, config, directory, listens=listens, key_id=key_id
@@ -132,16 +135,16 @@ async def _check_member_cluster(
 ) -> None:
     """Check that the member given to `join` is in this node's cluster, if that member answers."""
     try:
-        cluster_id = await _in_thread(joining.cluster_id)
+        cluster_id = await _run_in_abandonable_thread(joining.cluster_id)
     except AdminApiError as error:
         _log.warning("the member did not return the id of its cluster", reason=str(error))
         return
     check_same_cluster(config, identity, cluster_id)
 
 
-def cluster_of(api: AdminClient) -> int:
+def fetch_cluster_id(api: AdminClient) -> int:
     """Ask `api` for the id of its cluster. Blocks. Raises AdminApiError."""
-    return int(api.get_status(seconds=GREET_SECONDS_MAX)["cluster_id"], 16)
+    return int(api.get_status(seconds=STATUS_REQUEST_SECONDS_MAX)["cluster_id"], 16)
 
 
 def check_same_cluster(config: Config, identity: Identity | None, cluster_id: int) -> None:
@@ -161,21 +164,21 @@ def leaving(config: Config, api: AdminClient) -> RemoveMember:
     unknown.
     """
     identity = read_identity_file(config.data_dir)
-    check_same_cluster(config, identity, cluster_of(api))
+    check_same_cluster(config, identity, fetch_cluster_id(api))
     if identity is not None:
         return {"name": identity.name, "id": f"{identity.member_id:x}"}
     if config.peer_url.address.is_wildcard:
         raise JoinRefusedError(
             f"data-dir {config.data_dir} holds no member, and peer-url is a wildcard, so the member"
             " to remove is unknown",
-            hint=f"kingbus member remove {shell_arguments(config.name)}",
+            hint=f"kingbus member remove {format_shell_arguments(config.name)}",
         )
     return {"name": config.name, "peer_url": str(config.peer_url)}
 
 
 def _check_can_start(config: Config, directory: DataDirectory) -> None:
     """Check disk space, listener address and key file before asking to join. Blocks."""
-    needed = 2 * segment_bytes_within(config.reserve_data_size, config.segment_size)
+    needed = 2 * limit_segment_size(config.reserve_data_size, config.segment_size)
     free = LocalFileSystem().free_bytes(directory.path)
     if free < needed:
         raise JoinRefusedError(
@@ -193,7 +196,7 @@ async def _request_membership(
     joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
 ) -> list[dict[str, Any]]:
     """Ask the cluster to add this node, and return the cluster's members."""
-    proof = random.SystemRandom().randbytes(TOKEN_BYTES).hex()
+    proof = random.SystemRandom().randbytes(DIAL_BACK_TOKEN_BYTES).hex()
     body: dict[str, object] = {
         "name": config.name,
         "peer_url": str(config.peer_url),
@@ -206,22 +209,24 @@ async def _request_membership(
 
     @asynccontextmanager
     async def asking() -> AsyncIterator[None]:
-        async with _answering_dial_back(config.name, listens, proof), _noting_request(directory):
+        async with _answering_dial_back(config.name, listens, proof), _mark_join_attempt(directory):
             yield
 
     api = joining.api
     if joining.token is not None:
         return await _join_with_token(api, joining.token, config, directory, body, asking)
-    check_same_cluster(config, directory.identity, await _in_thread(cluster_of, api))
-    token = await _in_thread(create_own_token, api)
+    check_same_cluster(
+        config, directory.identity, await _run_in_abandonable_thread(fetch_cluster_id, api)
+    )
+    token = await _run_in_abandonable_thread(create_own_token, api)
     if token is None:
         async with asking():
-            return list(await _in_thread(api.ask, "POST", "/members", body))
+            return list(await _run_in_abandonable_thread(api.ask, "POST", "/members", body))
     try:
         return await _join_with_token(api, token, config, directory, body, asking)
     except Exception:
         with suppress(AdminApiError):
-            await _in_thread(api.delete_tokens, NameToken(id=token.id))
+            await _run_in_abandonable_thread(api.delete_tokens, NameToken(id=token.id))
         raise
 
 
@@ -234,7 +239,7 @@ async def _join_with_token(
     asking: Callable[[], AbstractAsyncContextManager[None]],
 ) -> list[dict[str, Any]]:
     """Join with a token, store the received cluster key, and return the cluster's members."""
-    introduction = (await _in_thread(Introduction.ask, api, token)).verified(token)
+    introduction = (await _run_in_abandonable_thread(Introduction.ask, api, token)).verified(token)
     check_same_cluster(config, directory.identity, introduction.cluster_id)
     try:
         member = validated(AddMember, body).seen_from(introduction.address)
@@ -245,7 +250,7 @@ async def _join_with_token(
     file = config.cluster_key_file or directory.path / KEY_FILE
     if config.cluster_key_file is None or not file.exists():
         try:
-            await _in_thread(admission.secret.store, file)
+            await _run_in_abandonable_thread(admission.secret.store, file)
         except KeyNotKeptError as error:
             raise JoinRefusedError(
                 f"this node was added, but {error}",
@@ -255,16 +260,16 @@ async def _join_with_token(
 
 
 @asynccontextmanager
-async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
+async def _mark_join_attempt(directory: DataDirectory) -> AsyncIterator[None]:
     """Mark the directory, so that `run` starts no second cluster in it if this join is cut short.
 
     The mark is removed only if the first request is refused. Without an answer, and after a server
     error, the node may have been added.
     """
-    mark = directory.path / JOINED_FILE
+    mark = directory.path / JOINED_MEMBERS_FILE
     is_first = not mark.exists()
     if is_first:
-        await trio.to_thread.run_sync(directory.write_file, JOINED_FILE, b"")
+        await trio.to_thread.run_sync(directory.write_file, JOINED_MEMBERS_FILE, b"")
     try:
         yield
     except (AdminApiError, AdmissionError) as error:
@@ -301,7 +306,7 @@ async def _answering_dial_back(name: str, listens: Address, proof: str) -> Async
         await trio.aclose_forcefully(listener)
 
 
-async def _in_thread(function: Any, *arguments: Any) -> Any:
+async def _run_in_abandonable_thread(function: Any, *arguments: Any) -> Any:
     # A signal must end the start immediately. It is then unknown whether the cluster received the
     # request, but repeating it is safe.
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)

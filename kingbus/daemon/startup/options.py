@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kingbus.config import Config
-from kingbus.config.credentials import Credentials, read_credentials, stored_key_problems
+from kingbus.config.credentials import Credentials, read_credentials, stored_cluster_key_problems
 from kingbus.errors import ConfigError, KingbusError
 from kingbus.inputs.addresses import Address
 
@@ -51,7 +51,7 @@ def options_of(
     Raises ConfigError, which lists every problem.
     """
     credentials, problems = read_credentials(config, os.environ)
-    problems += stored_key_problems(config)
+    problems += stored_cluster_key_problems(config)
     if problems:
         raise ConfigError(problems)
     return Options(

@@ -8,16 +8,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from kingbus.storage.layout import CREATED_ON_OPEN
+from kingbus.storage.layout import FILES_CREATED_ON_OPEN
 
 
-def cleanup_of(path: Path) -> Callable[[], None]:
+def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
     """Return a function that removes the files which opening the data directory creates.
 
-    Call `cleanup_of` before opening the directory, so that existing files are kept.
+    Call `prepare_directory_cleanup` before opening the directory, so that existing files are kept.
     """
     missing = [each for each in (path, *path.parents) if not each.exists()]
-    made = [path / name for name in CREATED_ON_OPEN if not (path / name).exists()]
+    made = [path / name for name in FILES_CREATED_ON_OPEN if not (path / name).exists()]
 
     def clean_up() -> None:
         for each in made:

@@ -17,25 +17,30 @@ from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address, Url
 from kingbus.net.sockets import listen
-from kingbus.node.bootstrap import ask_all, joined_cluster
+from kingbus.node.bootstrap import ask_all_members, read_joined_membership
 from kingbus.node.discovery import ClusterAnswer, ask_cluster
-from kingbus.node.invitation import INTERVAL_SECONDS, InvitationListener
+from kingbus.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import FORGOT_FILE, KEY_FILE, MEMBER_FILE_NAMES, UNCONFIRMED_FILE
-from kingbus.texts import shell_arguments
+from kingbus.storage.layout import (
+    KEY_FILE,
+    LOST_LOG_MARKER_FILE,
+    MEMBER_FILE_NAMES,
+    UNCONFIRMED_START_FILE,
+)
+from kingbus.texts import format_shell_arguments
 from kingbus.threads import Threads
 
 _log = log.get_logger("daemon")
 
-DIALLED_SECONDS: Final = 3.0
+PEER_CONNECT_WAIT_SECONDS: Final = 3.0
 """How long an empty node waits for a member to connect to its peer port. This is enough for members
 whose last attempt has to time out first.
 """
-LOOPBACK_SECONDS: Final = 1.2 * INTERVAL_SECONDS
+LOOPBACK_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
 """The wait for a member's connection on a loopback address, where attempts are refused at once."""
-INVITED_SECONDS: Final = 5.0
+INVITATION_WAIT_SECONDS: Final = 5.0
 """How long a node waits for an invitation after a member has connected to it."""
 
 
@@ -47,17 +52,19 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
     """
     visitors = InvitationListener(config.name, PeerTls(None))
     with listen(listens, what="peer-url") as opened:
-        with trio.move_on_after(LOOPBACK_SECONDS if listens.is_loopback else DIALLED_SECONDS) as no:
+        with trio.move_on_after(
+            LOOPBACK_WAIT_SECONDS if listens.is_loopback else PEER_CONNECT_WAIT_SECONDS
+        ) as no:
             await trio.lowlevel.wait_readable(opened)
         if no.cancelled_caught:
             return None
         async with trio.SocketListener(trio.socket.from_stdlib_socket(opened)) as listener:
-            with trio.move_on_after(INVITED_SECONDS):
-                await visitors.wait_invited(listener)
+            with trio.move_on_after(INVITATION_WAIT_SECONDS):
+                await visitors.wait_for_invitation(listener)
     found = visitors.invitation
     if found is None:
-        if visitors.include_a_member:
-            name = shell_arguments(config.name)
+        if visitors.was_dialled_by_member:
+            name = format_shell_arguments(config.name)
             raise DialledError(
                 f"members of a cluster dial {config.peer_url}, so this node starts no second one",
                 hint="If it lost its data, upgrade the other members, run "
@@ -73,7 +80,9 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
     return config.model_copy(update=update)
 
 
-async def is_superseded(config: Config, directory: DataDirectory, runner: Threads) -> bool:
+async def holds_only_replaced_start(
+    config: Config, directory: DataDirectory, runner: Threads
+) -> bool:
     """Return whether the directory holds only a failed start of a member that was since replaced.
 
     A directory with which a member really took part never counts: only an operator may delete it.
@@ -81,11 +90,16 @@ async def is_superseded(config: Config, directory: DataDirectory, runner: Thread
     identity = directory.identity
     if identity is None or identity.name != config.name:
         return False
-    is_marked = any((directory.path / each).exists() for each in (FORGOT_FILE, UNCONFIRMED_FILE))
+    is_marked = any(
+        (directory.path / each).exists() for each in (LOST_LOG_MARKER_FILE, UNCONFIRMED_START_FILE)
+    )
     if not is_marked and await runner(lambda: directory.has_log):
         return False
     known = [*config.cluster]
-    known += [(each.name, each.peer_urls) for each in await runner(joined_cluster, directory) or ()]
+    known += [
+        (each.name, each.peer_urls)
+        for each in await runner(read_joined_membership, directory) or ()
+    ]
     others = {url for name, urls in known if name != config.name for url in urls}
     security = PeerTls(None)
 
@@ -96,16 +110,16 @@ async def is_superseded(config: Config, directory: DataDirectory, runner: Thread
         answer.cluster.cluster_id == identity.cluster_id
         and identity.member_id in answer.cluster.removed
         and answer.cluster.named(config.name) is not None
-        for answer in (await ask_all(sorted(others), ask)).values()
+        for answer in (await ask_all_members(sorted(others), ask)).values()
     )
 
 
-def discard_attempt(config: Config, directory: DataDirectory) -> None:
+def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
     """Delete the files that kingbus wrote for the directory's member, and nothing else. Blocks."""
     try:
         for name in MEMBER_FILE_NAMES:
             path = directory.path / name
-            if name == KEY_FILE and _is_same(path, config.cluster_key_file):
+            if name == KEY_FILE and _is_same_file(path, config.cluster_key_file):
                 continue
             if path.is_dir():
                 shutil.rmtree(path)
@@ -117,11 +131,11 @@ def discard_attempt(config: Config, directory: DataDirectory) -> None:
     _log.info("this member was replaced; what an earlier attempt to start left is deleted")
 
 
-def _is_same(path: Path, other: Path | None) -> bool:
+def _is_same_file(path: Path, other: Path | None) -> bool:
     return other is not None and path.resolve() == other.resolve()
 
 
-def removed_hint(config: Config) -> str:
+def rejoin_instructions(config: Config) -> str:
     """Return the instructions for bringing back the node of a removed or replaced member."""
     address = config.peer_url.address
     url = "" if address.is_wildcard else str(config.peer_url)
@@ -132,7 +146,7 @@ def removed_hint(config: Config) -> str:
         # The names follow conf/kubernetes.yaml.
         pod, _, namespace = labels[:3]
         then = f"give it an empty volume: kubectl -n {namespace} delete pvc/data-{pod} pod/{pod}"
-    command = f"kingbus member replace {shell_arguments(config.name, peer_url=url)}"
+    command = f"kingbus member replace {format_shell_arguments(config.name, peer_url=url)}"
     return f"To bring it back, run `{command}` at another member, unless that was done; then {then}"
 
 

@@ -28,14 +28,14 @@ class Stop:
         self._noted = False
 
     @contextmanager
-    def noting_signals(self) -> Iterator[None]:
+    def handle_signals_outside_loop(self) -> Iterator[None]:
         """Handle the stop signals while the event loop is not running.
 
         An early signal is remembered. A second signal at the end must not turn a clean stop into a
         death by signal.
         """
         for number in _STOP_SIGNALS:
-            signal.signal(number, self._note)
+            signal.signal(number, self._remember_stop_signal)
         # Ignore SIGHUP during the start, because the password files have just been read.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         try:
@@ -45,7 +45,7 @@ class Stop:
             for number in _STOP_SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
 
-    def _note(self, _number: int, _frame: object) -> None:
+    def _remember_stop_signal(self, _number: int, _frame: object) -> None:
         self._noted = True
 
     def request(self) -> None:

@@ -48,7 +48,7 @@ class Sockets:
 def open_sockets(options: Options, stack: ExitStack) -> Sockets:
     """Bind the addresses; `stack` closes them. Raises ListenError, with key and address."""
 
-    def default_or_free(address: Address, what: str) -> socket.socket:
+    def listen_or_pick_free_port(address: Address, what: str) -> socket.socket:
         try:
             return stack.enter_context(listen(address, what=what))
         except ListenError:
@@ -62,12 +62,12 @@ def open_sockets(options: Options, stack: ExitStack) -> Sockets:
         peer = stack.enter_context(bind(options.peer_listen, what="peer-url"))
     return Sockets(
         peer=peer,
-        admin=default_or_free(config.admin_listen, "admin-url"),
-        metrics=default_or_free(config.metrics_addr, "metrics-addr"),
+        admin=listen_or_pick_free_port(config.admin_listen_address, "admin-url"),
+        metrics=listen_or_pick_free_port(config.metrics_addr, "metrics-addr"),
     )
 
 
-async def try_first_listener(options: Options) -> None:
+async def check_replica_port_is_free(options: Options) -> None:
     """Raise ListenError if a new node could not listen at the configured address for replicas.
 
     Otherwise the node would end right after it has created its directory and joined its cluster. An

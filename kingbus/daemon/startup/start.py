@@ -14,39 +14,49 @@ from typing import TYPE_CHECKING
 
 from kingbus import log
 from kingbus.config import Config
-from kingbus.daemon.startup.discovery import PeerQuestions
+from kingbus.daemon.startup.discovery import StartupPeerClient
 from kingbus.daemon.startup.options import Options, RefusedError
-from kingbus.daemon.startup.refused_start import cleanup_of
-from kingbus.daemon.startup.replacement import discard_attempt, is_superseded, wait_for_invitation
+from kingbus.daemon.startup.refused_start import prepare_directory_cleanup
+from kingbus.daemon.startup.replacement import (
+    delete_failed_start_files,
+    holds_only_replaced_start,
+    wait_for_invitation,
+)
 from kingbus.daemon.trial import begins_trial
 from kingbus.inputs.addresses import Url
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import Ask, BootstrapConfig, BootstrapResult, check_not_stale, prepare
+from kingbus.node.bootstrap import (
+    BootstrapConfig,
+    BootstrapResult,
+    ClusterQuery,
+    check_log_not_stale,
+    prepare,
+)
 from kingbus.problems import OTHER, Problem
 from kingbus.relay.relays import Relays
 from kingbus.security.authority import Trust
 from kingbus.security.secrets import ClusterSecret
-from kingbus.state.retention import index_share, segment_bytes_within
-from kingbus.storage.at_rest import AtRest, Keyring, RestKey
+from kingbus.state.retention import compute_database_budget, limit_segment_size
+from kingbus.storage.at_rest import Keyring, LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.ballast import Ballast, ballast_bytes
 from kingbus.storage.crash_scan import discard_torn
-from kingbus.storage.database import DAMAGED_NAME
+from kingbus.storage.database import DAMAGE_MARKER_FILE
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.storage.layout import (
     BALLAST_FILE,
-    JOINED_FILE,
+    JOINED_MEMBERS_FILE,
     KEY_FILE,
     PEER_URL_FILE,
-    STANDALONE_FILE,
+    STANDALONE_PEER_URL_FILE,
     STATE_DIRECTORY,
-    UNCONFIRMED_FILE,
+    UNCONFIRMED_START_FILE,
 )
 from kingbus.storage.log import LogStore
 from kingbus.storage.log_keys import log_keys
 from kingbus.storage.snapshot_files import (
     can_rebuild_database,
-    finish_interrupted,
+    finish_interrupted_snapshot,
     rebuild_database,
 )
 from kingbus.storage.state_store import StateStore
@@ -80,7 +90,7 @@ class OpenedNode:
     """The cluster key, if members need certificates before the log has announced the key."""
     seen: Trust | None
     """The certificate authorities that peers use, if this node's log does not have them yet."""
-    ask: Ask
+    ask: ClusterQuery
     """A function that asks the member at a URL about its cluster."""
     damage: str = ""
     """The damage that this start found in the database, or an empty string."""
@@ -93,7 +103,7 @@ async def open_node(options: Options, runner: Threads, stack: ExitStack) -> Open
 
     A damaged database is rebuilt if the log still has all the entries that are needed.
     """
-    mark, damage = options.config.data_dir / STATE_DIRECTORY / DAMAGED_NAME, ""
+    mark, damage = options.config.data_dir / STATE_DIRECTORY / DAMAGE_MARKER_FILE, ""
     if mark.exists():
         damage = mark.read_text().strip()
         await runner(put_database_aside, options.config.data_dir, damage)
@@ -120,17 +130,17 @@ def put_database_aside(data_dir: Path, problem: str) -> bool:
         is_unused = directory.identity is None and not directory.log_path.exists()
         if not (is_unused or can_rebuild_database(directory)):
             return False
-        aside = directory.put_state_aside()
+        aside = directory.move_database_aside()
     _log.warning("rebuilding the database from the log", reason=problem, damaged=str(aside))
     return True
 
 
 async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> OpenedNode:
-    clean_up = cleanup_of(options.config.data_dir)
+    clean_up = prepare_directory_cleanup(options.config.data_dir)
     directory = await runner(DataDirectory.open_or_create, options.config.data_dir)
     stack.callback(directory.close)
-    if await is_superseded(options.config, directory, runner):
-        await runner(discard_attempt, options.config, directory)
+    if await holds_only_replaced_start(options.config, directory, runner):
+        await runner(delete_failed_start_files, options.config, directory)
         directory.close()
         return await _open_node(options, runner, stack)
     refused = stack.enter_context(ExitStack())
@@ -141,18 +151,18 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
     )
     database = await runner(_open_database, options.config, directory, ballast)
     stack.callback(database.close)
-    secret = await runner(_configured_key, options, directory)
+    secret = await runner(_load_configured_cluster_key, options, directory)
     key_id = secret.key_id if secret is not None else ""
-    await runner(_finish_install, options.config, directory, database, secret)
+    await runner(_finish_snapshot_install, options.config, directory, database, secret)
     await runner(_rebuild_database, directory, database, secret)
     options = await _join_if_requested(options, directory, key_id)
     refused.pop_all()
     if secret is None:
-        secret = await runner(_configured_key, options, directory)
+        secret = await runner(_load_configured_cluster_key, options, directory)
         key_id = secret.key_id if secret is not None else ""
-    options = await runner(_with_peer_url, options, directory, database)
+    options = await runner(_resolve_wildcard_peer_url, options, directory, database)
     bootstrap = await runner(_bootstrap_config, options, directory, key_id)
-    is_unused = directory.identity is None and not (directory.path / JOINED_FILE).exists()
+    is_unused = directory.identity is None and not (directory.path / JOINED_MEMBERS_FILE).exists()
     if is_unused and not bootstrap.others and options.peer_listen is not None:
         config = await wait_for_invitation(options.config, options.peer_listen)
         if config is not None:
@@ -161,7 +171,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
             )
     peer_mode = options.config.peer_tls.mode
     applied = await runner(database.checkpoint)
-    questions = PeerQuestions(
+    questions = StartupPeerClient(
         bootstrap.name,
         directory,
         secret,
@@ -188,14 +198,14 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
             hint="For one cluster of several nodes, list them all there, or use kingbus join.",
         )
     if len(prepared.bootstrap) > 1:
-        await runner(directory.write_file, UNCONFIRMED_FILE, b"")
+        await runner(directory.write_file, UNCONFIRMED_START_FILE, b"")
     async with questions.reporting_failure(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
         store = await runner(open_log, options.config, directory, prepared.identity, secret)
         stack.callback(store.close)
         if prepared.path == "restart":
-            await check_not_stale(
+            await check_log_not_stale(
                 prepared, store.initial_state()[0], store.last_index(), ask=questions.cluster
             )
         relays = await runner(
@@ -225,7 +235,9 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
         )
 
 
-def _configured_key(options: Options, directory: DataDirectory) -> ClusterSecret | None:
+def _load_configured_cluster_key(
+    options: Options, directory: DataDirectory
+) -> ClusterSecret | None:
     """Load the key from cluster-key-file. A node that joins with a token may have no key yet."""
     file, joining = options.config.cluster_key_file, options.joining
     if file is None:
@@ -238,7 +250,7 @@ def _configured_key(options: Options, directory: DataDirectory) -> ClusterSecret
 
 def _open_database(config: Config, directory: DataDirectory, ballast: Ballast) -> StateStore:
     ballast.hold()
-    share = index_share(config.reserve_data_size)
+    share = compute_database_budget(config.reserve_data_size)
     return StateStore.open(directory.state_path, disk_bytes=share, ballast=ballast)
 
 
@@ -269,7 +281,7 @@ async def _join_if_requested(options: Options, directory: DataDirectory, key_id:
     return replace(options, config=config)
 
 
-def _finish_install(
+def _finish_snapshot_install(
     config: Config, directory: DataDirectory, database: StateStore, secret: ClusterSecret | None
 ) -> None:
     """Complete an interrupted installation of a snapshot. Until then log and database differ."""
@@ -278,7 +290,7 @@ def _finish_install(
     assert directory.identity is not None, "a snapshot is installed by a member"
     store = open_log(config, directory, directory.identity, secret)
     try:
-        snapshot = finish_interrupted(directory, database, store)
+        snapshot = finish_interrupted_snapshot(directory, database, store)
     finally:
         store.close()
     assert snapshot is not None
@@ -307,13 +319,13 @@ def open_log(
         directory.log_path,
         segment_bytes=_segment_bytes(config),
         reserve_bytes=config.reserve_data_size,
-        index_bytes=index_share(config.reserve_data_size),
+        index_bytes=compute_database_budget(config.reserve_data_size),
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
         former_ids=identity.former_ids,
-        at_rest=AtRest(
+        at_rest=LogEncodingSettings(
             level=config.at_rest.zstd_level,
-            key=RestKey.of(secret) if seals and secret is not None else None,
+            key=LogEncryptionKey.of(secret) if seals and secret is not None else None,
         ),
         keys=log_keys(directory.path, secret),
     )
@@ -339,10 +351,12 @@ def open_log(
 
 
 def _segment_bytes(config: Config) -> int:
-    return segment_bytes_within(config.reserve_data_size, config.segment_size)
+    return limit_segment_size(config.reserve_data_size, config.segment_size)
 
 
-def _with_peer_url(options: Options, directory: DataDirectory, database: StateStore) -> Options:
+def _resolve_wildcard_peer_url(
+    options: Options, directory: DataDirectory, database: StateStore
+) -> Options:
     """Replace a wildcard in peer-url by the URL that the cluster knows. Blocks.
 
     After a join, the URL is kept in a file until this node applies the membership that contains it.
@@ -383,10 +397,10 @@ def _bootstrap_config(options: Options, directory: DataDirectory, key_id: str) -
         )
     identity = directory.identity
     name = identity.name if identity is not None else config.name
-    file = directory.path / STANDALONE_FILE
+    file = directory.path / STANDALONE_PEER_URL_FILE
     if not file.exists():
         # Use a random URL, or nodes on hosts with the same name would get the same cluster id.
         url = f"http://{random.SystemRandom().randbytes(8).hex()}.standalone.invalid:1"
-        directory.write_file(STANDALONE_FILE, (url + "\n").encode())
+        directory.write_file(STANDALONE_PEER_URL_FILE, (url + "\n").encode())
     url = file.read_text(encoding="ascii").strip()
     return BootstrapConfig(name=name, peer_url=url, initial_cluster=((name, (url,)),))

@@ -19,11 +19,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kingbus import log
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
-from kingbus.admin.members.join_tokens import CALL_METHOD
+from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
 from kingbus.api_types import CreateToken
 from kingbus.errors import KingbusError
-from kingbus.security.authority import MEMBER, FormerAuthority, Identity, is_or_follows
-from kingbus.security.certificate_files import UNREADABLE
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    FormerAuthority,
+    Identity,
+    is_pinned_ca_or_successor,
+)
+from kingbus.security.certificate_files import X509_PARSE_ERRORS
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, dial
@@ -34,12 +39,12 @@ _log = log.get_logger("daemon")
 
 # A joining node waits this long for an answer, which is the time limit of every change to the
 # cluster.
-ANSWER_SECONDS_MAX: Final = 40.0
-ROUNDS: Final = 3
+ADMISSION_SECONDS_MAX: Final = 40.0
+ADMISSION_ROUNDS_MAX: Final = 3
 """The maximum number of times that each member is asked to admit this node."""
-PAUSE_SECONDS: Final = 0.1
-OWN_TOKEN_SECONDS: Final = 600
-_NO_TOKENS: Final = frozenset({404, 405, 409, 503})
+ADMISSION_RETRY_SECONDS: Final = 0.1
+OWN_TOKEN_TTL_SECONDS: Final = 600
+_TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({404, 405, 409, 503})
 """The HTTP statuses of a member that cannot create a join token: it has no TLS, or it or its leader
 runs an earlier version.
 """
@@ -99,9 +104,9 @@ class Introduction:
         """
         try:
             named = x509.load_pem_x509_certificate(self.authority.encode())
-        except UNREADABLE:
+        except X509_PARSE_ERRORS:
             named = None
-        if named is None or not is_or_follows(named, self.former, token.fingerprint):
+        if named is None or not is_pinned_ca_or_successor(named, self.former, token.fingerprint):
             raise AdmissionError(
                 "the certificate authority of this cluster is not the one in the token",
                 hint="check that --via is a member of the cluster that created the token; if it is,"
@@ -128,11 +133,11 @@ def create_own_token(api: AdminClient) -> TokenText | None:
     use no TLS. Raises AdminApiError.
     """
     secret = new_secret()
-    request: CreateToken = {"ttl": OWN_TOKEN_SECONDS, "secret_hash": hash_of(secret)}
+    request: CreateToken = {"ttl": OWN_TOKEN_TTL_SECONDS, "secret_hash": hash_of(secret)}
     try:
         created = api.post_tokens(request)
     except AdminApiError as error:
-        if error.status in _NO_TOKENS:
+        if error.status in _TOKENS_UNSUPPORTED_STATUSES:
             return None
         raise
     return TokenText(fingerprint=created["fingerprint"], secret=secret)
@@ -148,15 +153,15 @@ async def ask_for_admission(
     body = json.dumps({"secret": token.secret.reveal(), "member": member}).encode()
     member_only = _members_only_dial(introduction)
     problem = "the cluster's answer contains no members"
-    give_up_at = trio.current_time() + ANSWER_SECONDS_MAX
-    for attempt, url in enumerate(introduction.peer_urls * ROUNDS):
+    give_up_at = trio.current_time() + ADMISSION_SECONDS_MAX
+    for attempt, url in enumerate(introduction.peer_urls * ADMISSION_ROUNDS_MAX):
         if attempt >= len(introduction.peer_urls):
             if trio.current_time() >= give_up_at:
                 break
-            await trio.sleep(PAUSE_SECONDS)
+            await trio.sleep(ADMISSION_RETRY_SECONDS)
         try:
             reply = await call_url(
-                url, CALL_METHOD, body, timeout_seconds=ANSWER_SECONDS_MAX, dial=member_only
+                url, JOIN_RPC_METHOD, body, timeout_seconds=ADMISSION_SECONDS_MAX, dial=member_only
             )
         except TransportError as error:
             # Try the next member. Repeating the request is safe, because the join token belongs to
@@ -193,7 +198,10 @@ def _members_only_dial(introduction: Introduction) -> Dial:
         del ssl_context
         connection = await dial(url, timeout_seconds=timeout_seconds, ssl_context=context)
         known = Identity.of(connection.certificate) if connection.certificate else None
-        if known is None or (known.role, known.cluster_id) != (MEMBER, introduction.cluster_id):
+        if known is None or (known.role, known.cluster_id) != (
+            MEMBER_ROLE,
+            introduction.cluster_id,
+        ):
             await connection.aclose()
             raise PeerUnreachableError(f"{url}: this is not a member of the cluster")
         return connection

@@ -28,7 +28,7 @@ from kingbus.threads import Threads
 
 _log = get_logger("admin")
 
-LOOPBACK = ("localhost", "127.0.0.1", "::1")
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class AdminTls:
@@ -53,7 +53,7 @@ class AdminTls:
         self._issuer = issuer
         self._runner = runner
         self._issued_by: Lineage | None = None
-        self._issued = self._issue(Authority.of(ClusterSecret.generate()))
+        self._issued = self._issue_certificate(Authority.of(ClusterSecret.generate()))
         self._use()
 
     async def refresh(self) -> None:
@@ -65,10 +65,12 @@ class AdminTls:
                 await self._runner(kept.refresh)
         lineage = self._issuer.lineage()
         if self._pair is None and lineage is not None and self._is_due(lineage):
-            self._issued = await self._runner(self._issue, lineage.trust.authority)
+            self._issued = await self._runner(self._issue_certificate, lineage.trust.authority)
             self._issued_by = lineage
             _log.info("the admin API has a certificate", hosts=", ".join(self._hosts))
-        accepted = lineage if self._clients is None and self._issuer.accepts_logins() else None
+        accepted = (
+            lineage if self._clients is None and self._issuer.accepts_certificate_logins() else None
+        )
         if accepted != self._of_clients:
             self._of_clients = accepted
         if any(
@@ -80,7 +82,7 @@ class AdminTls:
     def revoked(self) -> Revocations:
         """Return the revoked client certificates."""
         lists = self._clients.value.lists if self._clients is not None else ()
-        return self._issuer.revoked().with_lists(lists)
+        return self._issuer.revoked().with_revocation_lists(lists)
 
     def _is_due(self, lineage: Lineage) -> bool:
         return lineage != self._issued_by or self._issued.is_due(datetime.now(UTC))
@@ -97,13 +99,13 @@ class AdminTls:
 
     def _use(self) -> None:
         used = self._context_inputs()
-        self.context, self._used = self._new_context(), used
+        self.context, self._used = self._build_tls_context(), used
 
-    def _issue(self, authority: Authority) -> IssuedCertificate:
-        names = [general_name(host) for host in self._hosts]
+    def _issue_certificate(self, authority: Authority) -> IssuedCertificate:
+        names = [to_subject_alt_name(host) for host in self._hosts]
         return authority.issue(self._identity, datetime.now(UTC), hosts=names)
 
-    def _new_context(self) -> ssl.SSLContext:
+    def _build_tls_context(self) -> ssl.SSLContext:
         if self._pair is not None:
             context = self._pair.value.server_context()
         else:
@@ -116,7 +118,7 @@ class AdminTls:
             self._clients.value.load_into(context)
             context.verify_mode = ssl.CERT_REQUIRED
         elif self._of_clients is not None:
-            context.load_verify_locations(cadata=self._of_clients.of_clients())
+            context.load_verify_locations(cadata=self._of_clients.client_authorities_pem())
             context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
@@ -144,7 +146,7 @@ class AdminTls:
             )
 
 
-def general_name(host: str) -> x509.GeneralName:
+def to_subject_alt_name(host: str) -> x509.GeneralName:
     """Convert a host name or IP address to a certificate's subject alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))

@@ -10,14 +10,14 @@ from kingbus import metrics
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.problems import Problem
 from kingbus.security.authority import Lineage
-from kingbus.security.authority_note import note_trust
+from kingbus.security.authority_note import write_ca_generation_file
 from kingbus.security.certificate_files import CertificateError
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
-from kingbus.servers.wire.tls import SourceContexts
+from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.threads import Threads
 
-WARNED_BEFORE = timedelta(days=14)
+EXPIRY_WARNING_PERIOD = timedelta(days=14)
 """How long before its expiry a certificate file causes a warning. Operators must replace files,
 whereas the cluster renews its own certificates.
 """
@@ -34,7 +34,7 @@ class Issuer(Protocol):
     def revoked(self) -> Revocations:
         """Return the client certificates that the authority has revoked."""
 
-    def accepts_logins(self) -> bool:
+    def accepts_certificate_logins(self) -> bool:
         """Return whether any certificate from this authority is valid for an admin API login."""
 
 
@@ -81,7 +81,7 @@ class Certificates:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for each certificate that has expired, expires soon or is unusable."""
         now = datetime.now(UTC)
-        soon = now + WARNED_BEFORE
+        soon = now + EXPIRY_WARNING_PERIOD
         for state in self.states():
             own_until = state.expires if state.file else None
             if state.is_outdated or (own_until is not None and own_until < now):
@@ -139,7 +139,7 @@ class AuthorityNote:
             # Ignore a write error, because a full disk must not stop the node. The next refresh
             # tries again.
             with suppress(OSError):
-                await self._runner(note_trust, self._path, lineage.trust)
+                await self._runner(write_ca_generation_file, self._path, lineage.trust)
                 self._noted = lineage
 
     def states(self) -> Iterable[CertificateState]:
@@ -156,7 +156,7 @@ class SourceCertificates:
     """
 
     def __init__(self, options: Callable[[], Iterable[TlsOptions]], runner: Threads) -> None:
-        self.contexts = SourceContexts()
+        self.contexts = SourceTlsContextCache()
         self._options = options
         self._runner = runner
 

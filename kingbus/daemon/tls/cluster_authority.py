@@ -29,10 +29,10 @@ class ClusterAuthority:
         """Return the client certificates that the cluster has revoked."""
         return Revocations.of(self._relays.state.cluster_key)
 
-    def accepts_logins(self) -> bool:
+    def accepts_certificate_logins(self) -> bool:
         """Return whether a certificate that the cluster issued can replace an account's
         password.
         """
         announced = self._relays.state.cluster_key
         names = [each.name for each in announced.issued] if announced is not None else []
-        return self._operations().logins.accept_certificates(names)
+        return self._operations().logins.accepts_any_certificate_name(names)

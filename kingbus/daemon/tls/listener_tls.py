@@ -20,7 +20,7 @@ from kingbus.security.revocations import Revocations
 from kingbus.threads import Threads
 
 ServerCertificate = CertificatePair | GeneratedCertificate | None
-Clients = Authorities | Lineage | None
+ClientAuthorities = Authorities | Lineage | None
 
 
 class ListenerTls:
@@ -60,7 +60,9 @@ class ListenerTls:
     def refused(self) -> Revocations:
         """All revoked client certificates, of the cluster and of other authorities."""
         clients = self._configured_clients
-        return self._issuer.revoked().with_lists(clients.value.lists if clients is not None else ())
+        return self._issuer.revoked().with_revocation_lists(
+            clients.value.lists if clients is not None else ()
+        )
 
     async def show(self, made: GeneratedCertificate) -> None:
         """Adopt the certificate and the RSA login key that the cluster has generated for its MySQL
@@ -70,7 +72,7 @@ class ListenerTls:
         """
         await self._runner(self.login_key.replace, made.login_key)
         self._made = made
-        await self._renew()
+        await self._rebuild_tls_contexts()
 
     async def refresh(self) -> None:
         """Load changed certificate files and revocations.
@@ -83,9 +85,9 @@ class ListenerTls:
                 await self._runner(kept.refresh)
         for server in self._listeners():
             server.revoke(self.refused)
-        await self._renew()
+        await self._rebuild_tls_contexts()
 
-    def _context_inputs(self) -> tuple[ServerCertificate, Clients]:
+    def _context_inputs(self) -> tuple[ServerCertificate, ClientAuthorities]:
         """Return the server certificate and the client authorities that make up the TLS
         contexts.
         """
@@ -95,7 +97,7 @@ class ListenerTls:
         clients = self._configured_clients
         return shown, clients.value if clients is not None else self._issuer.lineage()
 
-    async def _renew(self) -> None:
+    async def _rebuild_tls_contexts(self) -> None:
         shown, clients = sources = self._context_inputs()
         if shown is self._used[0] and clients == self._used[1]:
             return
@@ -108,7 +110,7 @@ class ListenerTls:
             server.fingerprint = self.fingerprint
 
     def _contexts(
-        self, shown: ServerCertificate, clients: Clients
+        self, shown: ServerCertificate, clients: ClientAuthorities
     ) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """Build two TLS contexts: the default, and one that requests the client's certificate."""
         if shown is None:
@@ -154,6 +156,6 @@ def _with_client_verification(
     if isinstance(clients, Authorities):
         clients.load_into(context)
     else:
-        context.load_verify_locations(cadata=clients.of_clients())
+        context.load_verify_locations(cadata=clients.client_authorities_pem())
     context.verify_mode = ssl.CERT_OPTIONAL
     return context

@@ -22,8 +22,8 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import PeerAddress
 from kingbus.pb import peer_pb2
 from kingbus.security.authority import (
-    MEMBER,
-    VALID,
+    CERTIFICATE_LIFETIME,
+    MEMBER_ROLE,
     Identity,
     IssuedCertificate,
     Trust,
@@ -40,12 +40,12 @@ from kingbus.transport.hello import Verdict
 from kingbus.transport.security import doubt_receiver, judge_identity, judge_unproven
 from kingbus.transport.tls import CLUSTER_NAME, begins_with_tls, client_context, server_context
 
-_NO_MEMBER = Identity(cluster_id=0, member_id=0, role="none")
+_NON_MEMBER_IDENTITY = Identity(cluster_id=0, member_id=0, role="none")
 
 
-def identity_of(stored: StoredIdentity) -> Identity:
+def certificate_identity(stored: StoredIdentity) -> Identity:
     """Return the identity that the certificate of a data directory's member must contain."""
-    return Identity(cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER)
+    return Identity(cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ROLE)
 
 
 class PeerTls:
@@ -79,7 +79,7 @@ class PeerTls:
         """Newer certificate authorities that peers already use, kept until this node's log has
         them.
         """
-        self._made: _Contexts | None = None
+        self._made: _PeerTlsContexts | None = None
 
     async def dial(
         self,
@@ -150,16 +150,18 @@ class PeerTls:
         Only members receive the proof: with it, the key of the certificate files would be enough to
         pose as this member.
         """
-        trust, identity = self._present_trust(), self._identity
+        trust, identity = self._current_authorities(), self._identity
         if self._files is None or trust is None or identity is None or not connection.certificate:
             return None
         client = Identity.of(connection.certificate)
-        if client is None or client.role != MEMBER:
+        if client is None or client.role != MEMBER_ROLE:
             return None
         return peer_pb2.MemberProof(
             cluster_id=identity.cluster_id,
             member_id=identity.member_id,
-            signature=trust.authority.vouch(identity, self._files.pair.value.fingerprint),
+            signature=trust.authority.sign_certificate_ownership(
+                identity, self._files.pair.value.fingerprint
+            ),
         )
 
     async def refresh(self) -> None:
@@ -177,7 +179,7 @@ class PeerTls:
         if self._files is not None:
             yield from self._files.states()
 
-    def _present_trust(self) -> Trust | None:
+    def _current_authorities(self) -> Trust | None:
         trust, secret = self._trust(), self._secret()
         if trust is None and secret is not None:
             trust = Trust.of(secret, None)
@@ -203,20 +205,20 @@ class PeerTls:
 
         Returns whether the trusted authorities have changed.
         """
-        trust = self._present_trust()
+        trust = self._current_authorities()
         if trust is None or not certificate:
             return False
-        seen = trust.after_seeing(certificate)
+        seen = trust.updated_from_certificate(certificate)
         if seen == trust:
             return False
         self.seen = seen
         return True
 
-    def _contexts(self) -> "_Contexts":
-        trust, now = self._present_trust(), datetime.now(UTC)
+    def _contexts(self) -> "_PeerTlsContexts":
+        trust, now = self._current_authorities(), datetime.now(UTC)
         made = self._made
         if made is None or made.trust != trust or made.is_due(now):
-            self._made = made = _Contexts.make(self._identity, trust, now, self._files)
+            self._made = made = _PeerTlsContexts.make(self._identity, trust, now, self._files)
         return made
 
 
@@ -232,25 +234,25 @@ class PeerFiles:
 
     async def refresh(self) -> bool:
         """Reload the certificate files that have changed, and return whether any had."""
-        return await self.runner(self._refresh)
+        return await self.runner(self._reload_matching_files)
 
-    def _refresh(self) -> bool:
+    def _reload_matching_files(self) -> bool:
         """Reload the certificate and CA files, unless the new files would no longer fit together.
 
         Open connections would hide such a mistake until members dial again, perhaps months later.
         """
         pair, authorities = self.pair, self.authorities
 
-        def objection(trusted: Authorities, *shown: CertificatePair) -> str:
+        def reason_to_reject_files(trusted: Authorities, *shown: CertificatePair) -> str:
             refusals = [trusted.refusal(each) for each in shown]
             is_worse = all(refusals) and not authorities.value.refusal(pair.value)
             return refusals[0] if is_worse else ""
 
         def refresh_pair() -> bool:
-            return pair.refresh(lambda new: objection(authorities.value, new))
+            return pair.refresh(lambda new: reason_to_reject_files(authorities.value, new))
 
         has_changed = refresh_pair()
-        if authorities.refresh(lambda new: objection(new, pair.newest, pair.value)):
+        if authorities.refresh(lambda new: reason_to_reject_files(new, pair.newest, pair.value)):
             # Reload the certificate once more, because a new certificate may have been rejected
             # until its CA file was loaded.
             refresh_pair()
@@ -284,7 +286,7 @@ def peer_files(credentials: Credentials, runner: Threads) -> PeerFiles | None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Contexts:
+class _PeerTlsContexts:
     """The TLS contexts for one member certificate. Without `trust`, no peer can verify it."""
 
     trust: Trust | None
@@ -299,21 +301,21 @@ class _Contexts:
         cls, identity: Identity | None, trust: Trust | None, now: datetime, files: PeerFiles | None
     ) -> Self:
         authority = (trust or Trust(secret=ClusterSecret.generate())).authority
-        issued = authority.issue(identity or _NO_MEMBER, now)
+        issued = authority.issue(identity or _NON_MEMBER_IDENTITY, now)
         authorities = trust.accepted() if trust is not None else ""
         server = server_context(authorities)
-        _load(server, issued)
+        _load_certificate(server, issued)
         client, strict = client_context(""), client_context(authorities)
         if files is not None:
             files.authorities.value.load_into(strict)
-            _choose_by_name(server, authorities, files.pair.value)
+            _select_certificate_by_sni(server, authorities, files.pair.value)
         if trust is not None and identity is not None:
-            _load(client, issued)
-            _load(strict, issued)
+            _load_certificate(client, issued)
+            _load_certificate(strict, issued)
         return cls(
             trust=trust,
             is_due=issued.is_due,
-            expires=now + VALID,
+            expires=now + CERTIFICATE_LIFETIME,
             client=client,
             strict_client=strict,
             server=server,
@@ -334,13 +336,17 @@ class _Contexts:
         if problem := host_mismatch(parse_certificate(certificate), host):
             return f"the certificate there {problem}"
         proof = reply.proof
-        member = Identity(cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER)
-        if not self.trust.has_vouched(member, sha256(certificate).digest(), proof.signature):
+        member = Identity(cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER_ROLE)
+        if not self.trust.verifies_ownership_proof(
+            member, sha256(certificate).digest(), proof.signature
+        ):
             return f"the certificate there is for {host}, but no member of this cluster answers"
         return doubt_receiver(hello, member)
 
 
-def _choose_by_name(server: ssl.SSLContext, authorities: str, pair: CertificatePair) -> None:
+def _select_certificate_by_sni(
+    server: ssl.SSLContext, authorities: str, pair: CertificatePair
+) -> None:
     """Use the operator's certificate for everyone who does not request the cluster's own."""
     context = server_context(authorities)
     pair.load_into(context)
@@ -352,5 +358,5 @@ def _choose_by_name(server: ssl.SSLContext, authorities: str, pair: CertificateP
     server.sni_callback = choose
 
 
-def _load(context: ssl.SSLContext, issued: IssuedCertificate) -> None:
+def _load_certificate(context: ssl.SSLContext, issued: IssuedCertificate) -> None:
     load_pem(context, issued.certificate.encode(), issued.key.reveal().encode())

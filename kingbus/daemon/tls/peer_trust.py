@@ -7,7 +7,7 @@ certificates are required. This module must not depend on sockets.
 from collections.abc import Awaitable, Callable, Collection, Iterator
 
 from kingbus import log, metrics
-from kingbus.admin.common.views import without_certificates
+from kingbus.admin.common.views import members_without_certificates
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.pb.command_pb2 import Command, MemberAttributes
 from kingbus.problems import Problem
@@ -15,7 +15,7 @@ from kingbus.state.command import version_needed
 
 _log = log.get_logger("daemon")
 
-VERSION_NEEDED = version_needed(Command(member_attributes=MemberAttributes(peer_tls=True)))
+PEER_TLS_VERSION_MIN = version_needed(Command(member_attributes=MemberAttributes(peer_tls=True)))
 
 
 class PeerTrust:
@@ -75,7 +75,7 @@ class PeerTrust:
             and not self._view.has_heard(each.id)
         }
 
-    def announces(self, member_id: int) -> bool:
+    def should_announce_tls(self, member_id: int) -> bool:
         """Return whether this member should announce in the log that it uses a certificate.
 
         A member does so only once all other members understand the announcement.
@@ -88,12 +88,12 @@ class PeerTrust:
             return True
         return (
             all(each in self._view.state().members for each in ids)
-            and self._view.state().lowest_version(ids) >= VERSION_NEEDED
+            and self._view.state().lowest_version(ids) >= PEER_TLS_VERSION_MIN
         )
 
     def lacking(self) -> list[str]:
         """Return the names of the members that have no certificate."""
-        return without_certificates(self._view.cluster(), self._view.state())
+        return members_without_certificates(self._view.cluster(), self._view.state())
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem if any members run a version that cannot encrypt peer traffic."""
@@ -101,7 +101,7 @@ class PeerTrust:
         old = [
             each.name
             for each in self._view.cluster()
-            if each.id in known and known[each.id].command_version < VERSION_NEEDED
+            if each.id in known and known[each.id].command_version < PEER_TLS_VERSION_MIN
         ]
         if old:
             text = f"what is sent to {', '.join(old)} is not encrypted: upgrade every member"

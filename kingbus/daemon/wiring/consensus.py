@@ -11,8 +11,8 @@ from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.daemon.reopening import Reopening
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerPolicy
-from kingbus.daemon.tls.peer_tls import PeerTls, identity_of, peer_files
-from kingbus.node.discovery import register_calls
+from kingbus.daemon.tls.peer_tls import PeerTls, certificate_identity, peer_files
+from kingbus.node.discovery import register_discovery_calls
 from kingbus.node.machine import SteadyPathParts
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.relay.snapshots import RelaySnapshots
@@ -33,7 +33,7 @@ class Consensus:
         self.encrypts = config.peer_tls.mode != "disabled"
         self.room = DiskSpaceMonitor(store=opened.store, ballast=opened.ballast, runner=runner)
         self.peer_tls = PeerTls(
-            identity_of(prepared.identity),
+            certificate_identity(prepared.identity),
             secret=policy.secret,
             trust=policy.trust,
             seen=opened.seen,
@@ -75,7 +75,7 @@ class Consensus:
             ),
             room=self.room,
             steady=SteadyPathParts(relays, self.writer),
-            weigh=relays.weigh,
+            weigh=relays.estimate_apply_cost,
         )
         self.transport.attach(self.node)
         self.view = ClusterView(self.node, relays)
@@ -106,7 +106,7 @@ class Consensus:
             runner=runner,
             is_disk_full=lambda: bool(self.room.reason),
         )
-        register_calls(
+        register_discovery_calls(
             self.transport,
             self.node,
             took_part=self.view.took_part,

@@ -4,23 +4,23 @@ from functools import partial
 
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
-from kingbus.admin.failover.reach import CALL_METHOD as REACH_METHOD
+from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.admin.files.storage import StorageOperations
 from kingbus.admin.journal.webhook import Webhook
-from kingbus.admin.journal.writer import Journal
+from kingbus.admin.journal.writer import JournalWriter
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.members.join_tokens import CALL_METHOD as JOIN_METHOD
+from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD as JOIN_METHOD
 from kingbus.admin.members.join_tokens import JoinCallHandler
-from kingbus.admin.service.forwarding import CALL_METHOD as ADMIN_METHOD
+from kingbus.admin.service.forwarding import FORWARD_RPC_METHOD as ADMIN_METHOD
 from kingbus.admin.service.operations import NodeServices, Operations
 from kingbus.admin.status.admin_ports import probe_down_members
-from kingbus.admin.status.backlogs import CALL_METHOD as BACKLOG_METHOD
-from kingbus.admin.status.cluster_status import CALL_METHOD as STATUS_METHOD
-from kingbus.admin.status.cluster_status import END_METHOD
-from kingbus.admin.status.history import CALL_METHOD as HISTORY_METHOD
+from kingbus.admin.status.backlogs import BACKLOG_RPC_METHOD as BACKLOG_METHOD
+from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD
+from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
+from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.authentication import CALL_METHOD as AUTHENTICATION_METHOD
+from kingbus.daemon.authentication import AUTH_CALL_METHOD as AUTHENTICATION_METHOD
 from kingbus.daemon.authentication import ClusterAuthentication
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.configured.initial import ConfiguredChannels
@@ -59,11 +59,13 @@ class ControlPlane:
         configured_channels: ConfiguredChannels,
     ) -> None:
         config, relays, node = opened.options.config, opened.relays, consensus.node
-        self.authentication = _authentication(opened, consensus)
+        self.authentication = _build_authentication(opened, consensus)
         self.side_tasks = SideTasks()
-        self.webhook = _webhook(opened, consensus)
+        self.webhook = _build_webhook(opened, consensus)
         self.reloading = PasswordReloader(
-            config, take=partial(_use_credentials, security.keys, channels), runner=runner
+            config,
+            take=partial(_apply_reloaded_credentials, security.keys, channels),
+            runner=runner,
         )
         problems = NodeProblems(
             opened=opened,
@@ -117,7 +119,7 @@ class ControlPlane:
                 backups_changed=archiving.backups.changed if archiving is not None else None,
             ),
         )
-        self.journal = Journal(
+        self.journal = JournalWriter(
             node=node,
             relays=relays,
             channels=channels.by_name,
@@ -136,19 +138,19 @@ class ControlPlane:
         self.endpoints = Endpoints(
             opened.options, sockets, security.admin_tls, self.authentication.required
         )
-        self._register_calls(consensus.transport, security.keys)
+        self._register_peer_methods(consensus.transport, security.keys)
 
     async def refresh_metrics(self) -> None:
         """Set the metrics that are computed when they are scraped."""
         await self.problem_gauge.refresh()
         self.gauges.refresh()
 
-    def _register_calls(self, transport: Transport, keys: KeyDistribution) -> None:
+    def _register_peer_methods(self, transport: Transport, keys: KeyDistribution) -> None:
         operations = self.operations
         transport.register(ADMIN_METHOD, operations.handle_call)
         transport.register(STATUS_METHOD, operations.cluster_status.handle_call)
         transport.register(BACKLOG_METHOD, operations.backlogs.handle_call)
-        transport.register(END_METHOD, operations.cluster_status.handle_end)
+        transport.register(EXIT_REPORT_RPC_METHOD, operations.cluster_status.handle_exit_report)
         transport.register(REACH_METHOD, operations.reach.handle_call)
         transport.register(HISTORY_METHOD, operations.history.handle_call)
         reception = JoinCallHandler(forward=operations.forward, keys=keys, audit=operations.audit)
@@ -156,7 +158,7 @@ class ControlPlane:
         transport.register(AUTHENTICATION_METHOD, self.authentication.handle_call, newcomers=True)
 
 
-def _authentication(opened: OpenedNode, consensus: Consensus) -> ClusterAuthentication:
+def _build_authentication(opened: OpenedNode, consensus: Consensus) -> ClusterAuthentication:
     prepared = opened.prepared
     return ClusterAuthentication(
         consensus.view,
@@ -169,7 +171,7 @@ def _authentication(opened: OpenedNode, consensus: Consensus) -> ClusterAuthenti
     )
 
 
-def _webhook(opened: OpenedNode, consensus: Consensus) -> Webhook | None:
+def _build_webhook(opened: OpenedNode, consensus: Consensus) -> Webhook | None:
     events = opened.options.config.events
     if events is None:
         return None
@@ -182,9 +184,9 @@ def _webhook(opened: OpenedNode, consensus: Consensus) -> Webhook | None:
     )
 
 
-async def _use_credentials(
+async def _apply_reloaded_credentials(
     keys: KeyDistribution, channels: ChannelView, credentials: Credentials
 ) -> list[str]:
     """Apply reloaded keys and passwords, and return a warning for each unused password."""
-    await keys.read_again()
-    return await channels.use_passwords(credentials)
+    await keys.reload_key_file()
+    return await channels.apply_reloaded_passwords(credentials)

@@ -17,7 +17,7 @@ from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.channels import Channels
 from kingbus.daemon.configured.initial import ConfiguredChannels
 from kingbus.daemon.configured.password_memory import PasswordMemory
-from kingbus.daemon.configured.reconcile import Step
+from kingbus.daemon.configured.reconcile import ReconcileStep
 from kingbus.daemon.deferred import Deferred
 from kingbus.daemon.duties import Duties
 from kingbus.daemon.identity import IdentityDraw
@@ -84,7 +84,7 @@ class NodeComponents:
             users_applied=channel_view.apply_users,
             knows_accounts=self.consensus.freshness.wait,
             begins_trial=opened.begins_trial,
-            extras=_extras(self.retention),
+            extras=_build_channel_extras(self.retention),
         )
         self.channels = Channels(
             relays=relays, build=partial(Channel, shared), changed=view.changed
@@ -127,7 +127,7 @@ class NodeComponents:
             passed=relays.notify,
             ask=opened.ask if opened.first_key is None else None,
         )
-        self._attributes = self._own_attributes(opened, channel_view)
+        self._attributes = self._build_attribute_publisher(opened, channel_view)
         self._recoveries = RecoveryLeases(
             node=node,
             relays=relays,
@@ -135,7 +135,9 @@ class NodeComponents:
             channels=channel_view.by_name,
         )
 
-    def _own_attributes(self, opened: OpenedNode, channels: ChannelView) -> OwnAttributes:
+    def _build_attribute_publisher(
+        self, opened: OpenedNode, channels: ChannelView
+    ) -> OwnAttributes:
         return OwnAttributes(
             MemberAttributes(
                 member_id=opened.prepared.identity.member_id,
@@ -155,12 +157,12 @@ class NodeComponents:
             store=self.control.operations.members.store_attributes,
         )
 
-    def reconcile_steps(self) -> dict[str, Step]:
+    def reconcile_steps(self) -> dict[str, ReconcileStep]:
         """Return, by name, the steps that keep this node and the replicated configuration in
         sync.
         """
         return {
-            "cluster key": self._reconcile_key,
+            "cluster key": self._set_up_identity_and_key,
             "certificate": self.security.listener_certificate.step,
             "certificates in use": self.security.certificates.refresh,
             "attributes": self._attributes.announce,
@@ -170,7 +172,7 @@ class NodeComponents:
             "recoveries": self._recoveries.step,
         }
 
-    async def _reconcile_key(self) -> None:
+    async def _set_up_identity_and_key(self) -> None:
         """Choose the random number behind the cluster's server id and UUID, then distribute the
         cluster key.
 
@@ -180,7 +182,7 @@ class NodeComponents:
             await self.security.keys.step()
 
 
-def _extras(retention: Retention) -> ChannelExtras:
+def _build_channel_extras(retention: Retention) -> ChannelExtras:
     archiving = retention.archiving
     if archiving is None:
         return ChannelExtras()

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from kingbus.admin.journal.repairs import Repairs
+from kingbus.admin.journal.repairs import RepairReporter
 from kingbus.daemon.capacity import Capacity
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.disk import NodeDisk
@@ -14,11 +14,11 @@ from kingbus.daemon.replay import Replay
 from kingbus.daemon.replica_memory import ReplicaMemory
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import Consensus
-from kingbus.relay.noting import SpanNoter
-from kingbus.replicas.nodes.neighbours import CALL_METHOD as REPLICAS_METHOD
-from kingbus.replicas.nodes.neighbours import DRAIN_METHOD, Neighbours
+from kingbus.relay.noting import SpanSummaryBuilder
+from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocations
+from kingbus.replicas.nodes.neighbours import REPLICA_REPORT_RPC_METHOD as REPLICAS_METHOD
 from kingbus.retention.purger import Purger
-from kingbus.retention.replica_tracker import CALL_METHOD as RETENTION_METHOD
+from kingbus.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
 from kingbus.state.retention import Policy
 from kingbus.threads import Threads
 
@@ -34,7 +34,7 @@ class Retention:
     ) -> None:
         config, identity = opened.options.config, opened.prepared.identity
         node, transport, view = consensus.node, consensus.transport, consensus.view
-        self.archiving = _archiving(opened, consensus, channels)
+        self.archiving = _build_archiving(opened, consensus, channels)
         disk = NodeDisk(
             store=opened.store,
             database=opened.database,
@@ -54,20 +54,20 @@ class Retention:
                 replica_seconds=config.retain.replicas_for,
             ),
             hosts=channels.replica_hosts,
-            departures=channels.take_departures,
+            departures=channels.take_ended_dumps,
         )
         self.packer = SegmentPacker(opened.store, view)
-        self.repairs = Repairs(node, transport)
+        self.repairs = RepairReporter(node, transport)
         self.healer = Healer(
             opened.store,
             PeerEntries(opened.store, transport, view),
-            wake_writer=node.recheck_room,
+            wake_writer=node.recheck_disk_space,
             record=self.repairs.record,
         )
         self.replay = Replay(node=node, store=opened.store, disk=disk, packer=self.packer)
         node.intake.must_wait = self.replay.must_wait
         self.capacity = Capacity(node=node, room=consensus.room, disk=disk, purger=self.purger)
-        self.noter = SpanNoter(
+        self.noter = SpanSummaryBuilder(
             opened.relays.channels,
             database=opened.database,
             log=opened.store,
@@ -85,7 +85,7 @@ class Retention:
             relays=opened.relays,
             runner=runner,
         )
-        self.neighbours = Neighbours(
+        self.neighbours = ReplicaLocations(
             transport=transport,
             member_id=identity.member_id,
             listeners=channels.listeners_by_number,
@@ -96,10 +96,10 @@ class Retention:
         )
         transport.register(RETENTION_METHOD, self.purger.handle_call)
         transport.register(REPLICAS_METHOD, self.neighbours.handle_call)
-        transport.register(DRAIN_METHOD, self.neighbours.handle_drain_call)
+        transport.register(DRAIN_RPC_METHOD, self.neighbours.handle_drain_call)
 
 
-def _archiving(
+def _build_archiving(
     opened: OpenedNode, consensus: Consensus, channels: ChannelView
 ) -> "Archiving | None":
     section = opened.options.config.archive
@@ -114,8 +114,8 @@ def _archiving(
         relay=opened.relays.default,
         view=consensus.view,
         transport=consensus.transport,
-        quiet_at=channels.default_quiet_at,
-        dumped=channels.default_dumped_files,
+        quiet_at=channels.default_source_quiet_at,
+        dumped=channels.default_channel_files_in_use,
     )
     consensus.transport.register(CALL_METHOD, archiving.reads.handle_call)
     return archiving

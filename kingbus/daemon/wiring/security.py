@@ -3,16 +3,16 @@
 from collections.abc import Callable
 from functools import partial
 
-from kingbus.admin.keys.announcements import Announcements
-from kingbus.admin.keys.cluster_key import CALL_METHOD as KEY_METHOD
+from kingbus.admin.keys.announcements import KeyAnnouncements
+from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
-from kingbus.admin.keys.rotation import Rotation
+from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import Operations
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.admin_tls import LOOPBACK, AdminTls
+from kingbus.daemon.tls.admin_tls import LOOPBACK_HOSTS, AdminTls
 from kingbus.daemon.tls.certificates import (
     AuthorityNote,
     Certificates,
@@ -25,7 +25,7 @@ from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.daemon.tls.peer_trust import PeerTrust
 from kingbus.daemon.wiring.consensus import Consensus
 from kingbus.net.sockets import bound_address
-from kingbus.node.dial_back import check_successor
+from kingbus.node.dial_back import check_replacement_address
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.layout import AUTHORITY_FILE, KEY_FILE, PEER_TLS_FILE
 from kingbus.threads import Threads
@@ -48,7 +48,7 @@ class Security:
     ) -> None:
         options, path = opened.options, opened.directory.path
         node, transport, view = consensus.node, consensus.transport, consensus.view
-        announcements = Announcements(node=consensus.node, relays=opened.relays)
+        announcements = KeyAnnouncements(node=consensus.node, relays=opened.relays)
         self.keys = KeyDistribution(
             path=path / KEY_FILE,
             configured=options.config.cluster_key_file,
@@ -59,8 +59,10 @@ class Security:
             runner=runner,
         )
         transport.register(KEY_METHOD, self.keys.handle_call, newcomers=True, is_secret=True)
-        transport.check_newcomers(partial(check_successor, view.cluster, PeerTls(None).dial))
-        self.rotation = Rotation(
+        transport.check_newcomers(
+            partial(check_replacement_address, view.cluster, PeerTls(None).dial)
+        )
+        self.rotation = KeyRotationOperations(
             node=node,
             relays=opened.relays,
             keys=self.keys,
@@ -73,7 +75,7 @@ class Security:
             is_standalone=options.standalone,
             require=announcements.require_peer_tls,
             renew=transport.renew,
-            remember=partial(_remember_peer_tls, opened.directory, runner),
+            remember=partial(_record_peer_tls_required, opened.directory, runner),
         )
         self.listener_tls = ListenerTls(
             options.config.server_tls,
@@ -92,7 +94,7 @@ class Security:
             runner=runner,
         )
         self.source_tls = SourceCertificates(channels.source_tls_options, runner)
-        self.admin_tls = _admin_tls(opened, runner, sockets, self.authority)
+        self.admin_tls = _build_admin_tls(opened, runner, sockets, self.authority)
         uses: list[CertificateUse] = [self.listener_tls, self.source_tls, consensus.peer_tls]
         if self.admin_tls is not None:
             uses.append(self.admin_tls)
@@ -100,7 +102,7 @@ class Security:
         self.certificates = Certificates(uses, replicas=channels.replica_certificates)
 
 
-def _admin_tls(
+def _build_admin_tls(
     opened: OpenedNode, runner: Threads, sockets: Sockets, authority: ClusterAuthority
 ) -> AdminTls | None:
     config, identity = opened.options.config, opened.prepared.identity
@@ -110,7 +112,7 @@ def _admin_tls(
     hosts = [config.admin_url.address.host, bound.host, *config.admin_tls.names]
     return AdminTls(
         opened.options.credentials,
-        hosts=hosts + list(LOOPBACK if bound.is_loopback else ()),
+        hosts=hosts + list(LOOPBACK_HOSTS if bound.is_loopback else ()),
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
         issuer=authority,
@@ -118,6 +120,6 @@ def _admin_tls(
     )
 
 
-async def _remember_peer_tls(directory: DataDirectory, runner: Threads) -> None:
+async def _record_peer_tls_required(directory: DataDirectory, runner: Threads) -> None:
     if not (directory.path / PEER_TLS_FILE).exists():
         await runner(directory.write_file, PEER_TLS_FILE, b"required\n")

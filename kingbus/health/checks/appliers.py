@@ -9,8 +9,8 @@ from typing import Protocol
 
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.report import Report
-from kingbus.health.status_rows import sources_of
-from kingbus.health.summary import LAG_SECONDS, duration
+from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
 
 
 class Channel(Protocol):
@@ -30,11 +30,11 @@ class Channel(Protocol):
     def delay(self) -> int: ...
 
 
-def rows_from_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
+def select_channels_from_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
     """Select the rows of a replica's status whose source is this relay. Return all rows if none
     matches.
     """
-    sources = sources_of(report).values()
+    sources = receiver_status_by_channel(report).values()
     uuids = {source["syncer_uuid"].lower() for source in sources}
     ids = {source["syncer_id"] for source in sources}
     found = [row for row in rows if row.source_uuid in uuids or row.source_id in ids]
@@ -56,10 +56,10 @@ def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
                 plural="receive transactions but do not apply them",
                 advice="on the replica: fix the cause, then `START REPLICA`" if error else "",
             )
-        elif behind > LAG_SECONDS:
+        elif behind > LAG_WARNING_SECONDS:
             yield finding(
                 "replica-applies-late",
                 name,
-                f"it is {duration(behind)} behind in applying transactions",
+                f"it is {format_duration_rounded_down(behind)} behind in applying transactions",
                 plural="are more than a minute behind in applying transactions",
             )

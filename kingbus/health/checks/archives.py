@@ -8,12 +8,12 @@ from typing import Final
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.checks.warnings import member_problems
 from kingbus.health.report import Report
-from kingbus.health.summary import duration
+from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 from kingbus.texts import counted
 
-ARCHIVE: Final = "archive"
-LATE_SECONDS: Final = 600
+ARCHIVE_SUBJECT_NAME: Final = "archive"
+ARCHIVE_LAG_WARNING_SECONDS: Final = 600
 """How far the archive may lag before that is a problem. The open file is archived every 30 s if the
 store keeps up.
 """
@@ -26,10 +26,12 @@ def contents(report: Report) -> Iterator[Finding]:
         return
     if archive["damaged"]:
         problem = f"archived files are damaged: {', '.join(archive['damaged'])}"
-        yield finding("archive-damaged", ARCHIVE, problem)
+        yield finding("archive-damaged", ARCHIVE_SUBJECT_NAME, problem)
     if (missing := archive["files_missing"]) and not archive.get("backup_after_gap"):
         files = counted(missing, "file")
-        yield finding("archive-gap", ARCHIVE, f"it lacks {files}, and serves nothing before them")
+        yield finding(
+            "archive-gap", ARCHIVE_SUBJECT_NAME, f"it lacks {files}, and serves nothing before them"
+        )
 
 
 def check_archive_lag(report: Report) -> Iterator[Finding]:
@@ -45,11 +47,12 @@ def check_archive_lag(report: Report) -> Iterator[Finding]:
     if any(each["code"] == "archive-behind" for _, each in member_problems(report)):
         return
     late = report["now"] - parse_time(archive["recoverable_until"])
-    if late > LATE_SECONDS:
+    if late > ARCHIVE_LAG_WARNING_SECONDS:
         yield finding(
             "archive-behind",
-            ARCHIVE,
-            f"it ends {duration(late)} ago: later data would be lost if all members failed",
+            ARCHIVE_SUBJECT_NAME,
+            f"it ends {format_duration_rounded_down(late)} ago: "
+            "later data would be lost if all members failed",
             cause=f"{archive['files_behind']} closed files wait: the store takes less than the "
             "source writes, or the archive is new",
             action="wait while it catches up; otherwise use a faster store, or compression",

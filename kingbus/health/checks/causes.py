@@ -11,14 +11,14 @@ from typing import Final
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.checks.finding import Consequence, Finding
 from kingbus.health.quorum import Quorum
-from kingbus.health.released_texts import error_code_of
+from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import Report
-from kingbus.health.source_effects import COMMITS_WAIT
-from kingbus.health.status_rows import member_rows, replica_names, sources_of
-from kingbus.health.table import LIST_INSTANCES
+from kingbus.health.source_effects import COMMITS_WAIT_TEXT
+from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
+from kingbus.health.table import LIST_INSTANCES_COMMAND
 
-_NO_SUCCESSOR: Final = "no other server could replace a dead source"
-_NOT_PROMOTABLE: Final = (
+_NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
+_UNPROMOTABLE_SERVER_CODES: Final = (
     "instance-down",
     "instance-replaced",
     "transactions-kept",
@@ -27,7 +27,7 @@ _NOT_PROMOTABLE: Final = (
 )
 """The codes that explain why a server cannot take over."""
 
-_Link = tuple[Finding | None, Finding | None, str]
+_CauseAndEffect = tuple[Finding | None, Finding | None, str]
 """A finding that is a consequence, the finding that causes it, and the text that describes the
 consequence after the cause.
 """
@@ -37,11 +37,11 @@ def link_to_causes(report: Report, findings: Sequence[Finding]) -> list[Finding]
     """Return the findings, with `follows` set on each finding that is the consequence of
     another.
     """
-    links = list(_links_of_lost_leader(report, findings))
-    for channel, source in sources_of(report).items():
+    links = list(_find_effects_of_lost_leader(report, findings))
+    for channel, source in receiver_status_by_channel(report).items():
         suffix = f" of channel {channel}" if channel else ""
-        links += _links_of_source(source, suffix, findings)
-        links += _links_of_servers(report, channel, source, findings)
+        links += _find_effects_of_source_faults(source, suffix, findings)
+        links += _find_effects_of_server_faults(report, channel, source, findings)
     follows: dict[Finding, Consequence] = {}
     for consequence, cause, effect in links:
         if consequence is not None and cause is not None:
@@ -55,7 +55,9 @@ def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Fin
     return next((each for code in codes for each in own if each.code == code), None)
 
 
-def _links_of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Link]:
+def _find_effects_of_lost_leader(
+    report: Report, findings: Sequence[Finding]
+) -> Iterator[_CauseAndEffect]:
     """Link waiting commits to the lack of a leader, and dead members to the lost majority."""
     if Quorum(report["cluster"]).has_leader:
         return
@@ -70,16 +72,21 @@ def _links_of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterat
             yield each, cause if cause and cause.code == "no-majority" else None, ""
 
 
-def _links_of_source(
+def _find_effects_of_source_faults(
     source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
-) -> Iterator[_Link]:
+) -> Iterator[_CauseAndEffect]:
     """Link waiting commits, and an obstacle to a failover, to the fault that explains them."""
     name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
     stopped = _find_finding(findings, name, "source-stopped")
     if source["status"] != "running":
-        cause = stopped or _find_finding(findings, name, error_code_of(source), "source-error")
+        cause = stopped or _find_finding(
+            findings, name, get_receiver_error_code(source), "source-error"
+        )
         for each in findings:
-            if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT in each.problem:
+            if (each.code, each.subject) == (
+                "commits-wait",
+                name,
+            ) and COMMITS_WAIT_TEXT in each.problem:
                 yield each, cause, each.problem
 
     unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
@@ -87,14 +94,14 @@ def _links_of_source(
         # Link nothing if no guard is running, because a missing guard is a fault of its own.
         return
     yield unready, stopped, ""
-    if unready.action.startswith(LIST_INSTANCES):
+    if unready.action.startswith(LIST_INSTANCES_COMMAND):
         causes = [
-            _find_finding(findings, f"server {row['address']}{suffix}", *_NOT_PROMOTABLE)
+            _find_finding(findings, f"server {row['address']}{suffix}", *_UNPROMOTABLE_SERVER_CODES)
             for row in source.get("instances", ())
             if row["may_promote"] and row["role"] != "source"
         ]
         if causes and all(causes):
-            yield unready, causes[0], _NO_SUCCESSOR
+            yield unready, causes[0], _NO_FAILOVER_CANDIDATE_TEXT
     else:
         alike = (
             each
@@ -104,9 +111,9 @@ def _links_of_source(
         yield unready, next(alike, None), "a dead source would not be replaced"
 
 
-def _links_of_servers(
+def _find_effects_of_server_faults(
     report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
-) -> Iterator[_Link]:
+) -> Iterator[_CauseAndEffect]:
     """Link problems that describe the same fault of a database server, such as the server being
     down and its replica connection being absent.
     """

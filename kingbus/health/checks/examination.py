@@ -18,14 +18,14 @@ from kingbus.health.checks import (
 from kingbus.health.checks.finding import Finding
 from kingbus.health.report import Report
 
-CHECKS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
+HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
     members.check_majority,
     members.absent,
     sources.waiting,
     sources.servers,
     sources.check_receivers,
     sources.check_source_retention,
-    failed_requests.unknown_sources,
+    failed_requests.check_unreported_sources,
     failed_requests.failed_requests,
     replicas.refused,
     replicas.lost,
@@ -41,17 +41,19 @@ CHECKS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
     sources.clocks,
     machines.check_disk_space,
     machines.reach,
-    machines.slow_disks,
+    machines.check_disk_latency,
     machines.open_files,
     members.versions,
 )
 
 
-_ORDER: Final = ("down", "degraded", "warning")
+_SEVERITIES_WORST_FIRST: Final = ("down", "degraded", "warning")
 
 
 def find_problems(report: Report, now: float) -> list[Finding]:
     """Run all checks and return the findings, the worst first. `now` is a Unix time."""
     dated: Report = {**report, "now": now}
-    found = causes.link_to_causes(dated, [finding for check in CHECKS for finding in check(dated)])
-    return sorted(found, key=lambda each: _ORDER.index(each.severity))
+    found = causes.link_to_causes(
+        dated, [finding for check in HEALTH_CHECK_FUNCTIONS for finding in check(dated)]
+    )
+    return sorted(found, key=lambda each: _SEVERITIES_WORST_FIRST.index(each.severity))

@@ -9,7 +9,7 @@ from kingbus.health.quorum import Quorum
 from kingbus.health.report import Report
 
 
-def unanswered(admin: str, reason: str) -> Finding:
+def build_node_silent_finding(admin: str, reason: str) -> Finding:
     """Build the finding for a node that did not answer at all. It is the only finding in that
     case.
     """
@@ -17,7 +17,7 @@ def unanswered(admin: str, reason: str) -> Finding:
     return finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
-def unknown_sources(report: Report) -> Iterator[Finding]:
+def check_unreported_sources(report: Report) -> Iterator[Finding]:
     """Report each source whose status the leader did not deliver, unless the account is merely not
     allowed to see it.
     """

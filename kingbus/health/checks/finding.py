@@ -11,9 +11,9 @@ from typing import Final, NamedTuple, get_args
 
 from kingbus.api_types import MeasuresData, ProblemData
 from kingbus.health.report import Report
-from kingbus.health.table import TABLE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.problems import OTHER, Severity
-from kingbus.texts import for_channel
+from kingbus.texts import add_channel_option
 
 # These levels appear in `kingbus doctor --json` and decide its exit code. The text output shows
 # only the severity.
@@ -25,11 +25,11 @@ has too little safety margin.
 BROKEN: Final = "BROKEN"
 """The level of a finding where something does not work now."""
 EXIT_CODES: Final = {OK: 0, WARNING: 1, BROKEN: 2}
-NAMED_MAX: Final = 3
+LISTED_NAMES_MAX: Final = 3
 
-_PROGRAM: Final = "kingbus "
-_QUOTED: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
-_OFFLINE: Final = frozenset({"run", "join", "config", "storage", "login"})
+_COMMAND_PREFIX: Final = "kingbus "
+_QUOTED_COMMAND_PATTERN: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
+_COMMANDS_WITHOUT_CONNECTION: Final = frozenset({"run", "join", "config", "storage", "login"})
 """The commands that do not contact the examined node, and so get no connection options added in
 advice.
 """
@@ -94,8 +94,8 @@ class Finding:
             return self
         return replace(
             self,
-            action=for_channel(self.action, channel),
-            advice=for_channel(self.advice, channel),
+            action=add_channel_option(self.action, channel),
+            advice=add_channel_option(self.advice, channel),
             headline=self.headline and f"channel {channel}: {self.headline}",
         )
 
@@ -108,7 +108,7 @@ class Finding:
             words = shlex.split(command)
             named = {f"--{name.replace('_', '-')}": value for name, value in options.items()}
             more = "".join(f" {key} {value}" for key, value in named.items() if key not in words)
-            if words[1] in _OFFLINE:
+            if words[1] in _COMMANDS_WITHOUT_CONNECTION:
                 return command
             return command.replace(" -- ", f"{more} -- ", 1) if "--" in words else command + more
 
@@ -120,13 +120,17 @@ class Finding:
             except (ValueError, IndexError):
                 return command
 
-        def in_sentences(text: str) -> str:
-            return _QUOTED.sub(lambda found: completed(found[0]), text)
+        def add_options_to_quoted_commands(text: str) -> str:
+            return _QUOTED_COMMAND_PATTERN.sub(lambda found: completed(found[0]), text)
 
         return replace(
             self,
-            action=(completed if self.action.startswith(_PROGRAM) else in_sentences)(self.action),
-            advice=in_sentences(self.advice),
+            action=(
+                completed
+                if self.action.startswith(_COMMAND_PREFIX)
+                else add_options_to_quoted_commands
+            )(self.action),
+            advice=add_options_to_quoted_commands(self.advice),
         )
 
 
@@ -136,7 +140,7 @@ def finding(
     """Build a finding for a problem code. `texts` sets fields of `Finding`, and the table of
     problems supplies those that are left empty.
     """
-    kind = TABLE[code]
+    kind = PROBLEM_KINDS_BY_CODE[code]
     assert kind.mild_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
     advice = texts.get("advice") or ("" if texts.get("action") else kind.advice)
@@ -149,7 +153,7 @@ def finding(
         text=texts.get("text") or f"{subject}: {problem}",
         cause=texts.get("cause") or kind.cause,
         action=action,
-        advice=advice or (f"`{action}`" if action.startswith(_PROGRAM) else action),
+        advice=advice or (f"`{action}`" if action.startswith(_COMMAND_PREFIX) else action),
         headline=texts.get("headline", ""),
         plural=texts.get("plural", ""),
     )
@@ -163,19 +167,19 @@ def finding_from_member(
     """
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
-    if code not in TABLE:
+    if code not in PROBLEM_KINDS_BY_CODE:
         unknown = finding(OTHER, subject, problem["text"], is_mild=False, **texts)
         return replace(unknown, code=code, severity=severity)
-    is_mild = bool(TABLE[code].mild_if) and (is_mild or severity == "warning")
+    is_mild = bool(PROBLEM_KINDS_BY_CODE[code].mild_if) and (is_mild or severity == "warning")
     return finding(code, subject, problem["text"], is_mild=is_mild, **texts)
 
 
 def group_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Arrange findings for people: one entry for each cause, and for all subjects that share it."""
-    return by_problem(_by_cause(list(findings)))
+    return merge_identical_problems(_merge_effects_into_causes(list(findings)))
 
 
-def _by_cause(findings: Sequence[Finding]) -> list[Finding]:
+def _merge_effects_into_causes(findings: Sequence[Finding]) -> list[Finding]:
     """Merge each consequence into the finding that causes it, at the list position of whichever
     comes first.
     """
@@ -187,16 +191,16 @@ def _by_cause(findings: Sequence[Finding]) -> list[Finding]:
             groups.setdefault(cause, []).append(found)
         else:
             groups.setdefault(found, [])
-    return [reduce(_with_consequence, some, cause) for cause, some in groups.items()]
+    return [reduce(_merge_effect_into_cause, some, cause) for cause, some in groups.items()]
 
 
-def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
+def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
     """Merge a consequence into its cause, keeping the cause's action and taking the code and
     severity of the worse finding.
     """
     assert consequence.follows is not None
     effect = consequence.follows.effect and f"; {consequence.follows.effect}"
-    worse, advice = worst_first([cause, consequence])[0], cause.advice
+    worse, advice = sort_by_severity([cause, consequence])[0], cause.advice
     # Include the advice of a consequence that is an outage, because it names a way out or warns of
     # a wrong one.
     if consequence.severity == "down":
@@ -213,7 +217,7 @@ def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
     )
 
 
-def by_problem(findings: Iterable[Finding]) -> list[Finding]:
+def merge_identical_problems(findings: Iterable[Finding]) -> list[Finding]:
     """Merge the findings of all subjects that have the same problem into one entry."""
     alike: dict[tuple[str, ...], list[Finding]] = {}
     for found in findings:
@@ -233,9 +237,9 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
         return replace(
             first, subject=subject, text=text, headline=headline, leaves_no_spare=no_spare
         )
-    names = ", ".join(found.subject.removeprefix("replica ") for found in some[:NAMED_MAX])
-    if len(some) > NAMED_MAX:
-        names += f" and {len(some) - NAMED_MAX} more"
+    names = ", ".join(found.subject.removeprefix("replica ") for found in some[:LISTED_NAMES_MAX])
+    if len(some) > LISTED_NAMES_MAX:
+        names += f" and {len(some) - LISTED_NAMES_MAX} more"
     is_one_cause = all(found.cause == first.cause for found in some)
     is_one_advice = all(found.advice == first.advice for found in some)
     return replace(
@@ -243,14 +247,14 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
         subject=f"{len(some)} replicas ({names})",
         problem=f"they {first.plural}",
         text=f"{len(some)} replicas {first.plural}: {names}",
-        cause=first.cause if is_one_cause else TABLE[first.code].cause,
+        cause=first.cause if is_one_cause else PROBLEM_KINDS_BY_CODE[first.code].cause,
         advice=first.advice
         if is_one_advice
         else f"{first.advice} (this is for {first.subject}; --json has each one)",
     )
 
 
-def measures_of(report: Report) -> Iterator[tuple[str, MeasuresData]]:
+def iter_member_measurements(report: Report) -> Iterator[tuple[str, MeasuresData]]:
     """Yield each member's name with its measurements. Members of earlier versions report no
     measurements.
     """
@@ -260,7 +264,7 @@ def measures_of(report: Report) -> Iterator[tuple[str, MeasuresData]]:
             yield member["name"], measures
 
 
-def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     """Sort findings by descending severity, with broken ones first within a severity, and otherwise
     in their original order.
     """
@@ -268,7 +272,7 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda found: (-order.index(found.severity), not found.is_broken))
 
 
-def worst_of(findings: Iterable[Finding]) -> str:
+def worst_finding_level(findings: Iterable[Finding]) -> str:
     """Return the overall `status` for `doctor --json`: the worst level among the findings, or OK if
     there are none.
     """

@@ -5,27 +5,27 @@ files. This module does no I/O.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.health.checks.finding import Finding, finding, measures_of
+from kingbus.health.checks.finding import Finding, finding, iter_member_measurements
 from kingbus.health.report import Report
-from kingbus.health.status_rows import sources_of
-from kingbus.health.summary import LAG_SECONDS, duration
+from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.inputs.units import format_size
 
 SLOW_WRITE_SECONDS: Final = 0.5
 """The write time above which a disk counts as slow, because the member's Raft heartbeats may then
 be late. etcd warns at the same value.
 """
-RESERVE_MARGIN: Final = 1.25
+RESERVE_SIZE_SAFETY_FACTOR: Final = 1.25
 """The safety factor on the source's write rate when a larger `reserve-data-size` is advised."""
-OPEN_FILES_SHARE: Final = 0.75
+OPEN_FILES_WARNING_RATIO: Final = 0.75
 """The share of the open-file limit at which a member's ports begin to refuse connections."""
 
 
-def _smallest_reserve(report: Report) -> tuple[int, str]:
+def _smallest_reserve_data_size(report: Report) -> tuple[int, str]:
     """Return the smallest `reserve-data-size`, which limits all members, and a text that says which
     members have it.
     """
-    reserves = {name: each["reserve_bytes"] for name, each in measures_of(report)}
+    reserves = {name: each["reserve_bytes"] for name, each in iter_member_measurements(report)}
     smallest = min(reserves.values(), default=0)
     names = [name for name, each in reserves.items() if each == smallest]
     if len(names) == len(reserves):
@@ -38,8 +38,8 @@ def check_disk_space(report: Report) -> Iterator[Finding]:
     """Report disks that will be full before the log reaches `reserve-data-size`, and so before old
     files are purged.
     """
-    reserve, described = _smallest_reserve(report)
-    for name, measures in measures_of(report):
+    reserve, described = _smallest_reserve_data_size(report)
+    for name, measures in iter_member_measurements(report):
         free = measures["free_bytes"]
         if free is not None and measures["held_bytes"] + free < reserve:
             yield finding(
@@ -62,23 +62,27 @@ def reach(report: Report) -> Iterator[Finding]:
     archive = report["archive"]
     if archive is not None and archive["serving"]:
         return
-    sources = sources_of(report).values()
+    sources = receiver_status_by_channel(report).values()
     if any(
-        each["status"] != "running" or (each.get("seconds_behind_source") or 0) > LAG_SECONDS
+        each["status"] != "running"
+        or (each.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS
         for each in sources
     ):
         return
     spans = [
         (each["reserve_seconds"], each["replicas_for_seconds"])
-        for _, each in measures_of(report)
+        for _, each in iter_member_measurements(report)
         if each["reserve_seconds"] is not None
     ]
     available, needed = min(spans, key=lambda span: span[0], default=(0, 0))
     if available >= needed:
         return
-    configured, lasts = duration(needed), duration(available)
-    reserve, described = _smallest_reserve(report)
-    enough = format_size(reserve * RESERVE_MARGIN * needed / max(available, 1))
+    configured, lasts = (
+        format_duration_rounded_down(needed),
+        format_duration_rounded_down(available),
+    )
+    reserve, described = _smallest_reserve_data_size(report)
+    enough = format_size(reserve * RESERVE_SIZE_SAFETY_FACTOR * needed / max(available, 1))
     yield finding(
         "reserve-short",
         "cluster",
@@ -91,9 +95,9 @@ def reach(report: Report) -> Iterator[Finding]:
     )
 
 
-def slow_disks(report: Report) -> Iterator[Finding]:
+def check_disk_latency(report: Report) -> Iterator[Finding]:
     """Report members whose disks sync slowly."""
-    for name, measures in measures_of(report):
+    for name, measures in iter_member_measurements(report):
         seconds = measures["write_seconds"]
         if seconds is not None and seconds > SLOW_WRITE_SECONDS:
             yield finding(
@@ -107,9 +111,9 @@ def open_files(report: Report) -> Iterator[Finding]:
     """Report members that are near their limit of open files, and so are about to refuse
     connections.
     """
-    for name, measures in measures_of(report):
+    for name, measures in iter_member_measurements(report):
         count, most = measures["open_files"], measures["open_files_max"]
-        if count is not None and count >= OPEN_FILES_SHARE * most:
+        if count is not None and count >= OPEN_FILES_WARNING_RATIO * most:
             yield finding(
                 "open-files",
                 name,

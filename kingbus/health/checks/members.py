@@ -9,21 +9,25 @@ from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
 from kingbus.health.report import Report
 from kingbus.health.status_rows import member_rows
-from kingbus.health.summary import copy_text, duration, lacks_listener
-from kingbus.health.table import ADD_VOTERS
+from kingbus.health.summary import (
+    describe_copy_progress,
+    format_duration_rounded_down,
+    is_replica_listener_missing,
+)
+from kingbus.health.table import ADD_VOTERS_ADVICE
 from kingbus.inputs.addresses import Address, Url
 from kingbus.inputs.units import format_size
-from kingbus.texts import shell_arguments, shell_word
+from kingbus.texts import format_shell_arguments, quote_shell_word
 
-CLUSTER: Final = "cluster"
-BEHIND_BYTES: Final = 64 << 20
-BEHIND_SECONDS: Final = 5
+CLUSTER_SUBJECT_NAME: Final = "cluster"
+MEMBER_LAG_WARNING_BYTES: Final = 64 << 20
+MEMBER_LAG_WARNING_SECONDS: Final = 5
 """The lag at which a member counts as behind. A healthy member stays well below this and
-`BEHIND_BYTES`, even at full load.
+`MEMBER_LAG_WARNING_BYTES`, even at full load.
 """
-_RUNS: Final = frozenset({"led", "answers", "hangs"})
-_ANY_HOST: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
-_NETWORK: Final = "repair the network between the members' peer-urls"
+_RUNNING_NODE_PORT_STATES: Final = frozenset({"led", "answers", "hangs"})
+_WILDCARD_BIND_ADDRESSES: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
+_REPAIR_NETWORK_ADVICE: Final = "repair the network between the members' peer-urls"
 
 
 def _members_with_leader(report: Report) -> list[str]:
@@ -47,22 +51,23 @@ def check_majority(report: Report) -> Iterator[Finding]:
             own,
             "it cannot reach the other members, which have a leader",
             headline=f"{own} cannot reach the other members, which have a leader",
-            advice=f"{_NETWORK}. Meanwhile ask another member: `kingbus doctor --admin "
+            advice=f"{_REPAIR_NETWORK_ADVICE}. Meanwhile ask "
+            "another member: `kingbus doctor --admin "
             f"{_admin_url(report, others[0])}`",
         )
         return
     problem = f"nothing new is stored: {quorum}"
     if quorum.has_majority:
-        yield finding("no-leader", CLUSTER, problem, headline=str(quorum))
+        yield finding("no-leader", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum))
         return
     lost = [name for name in quorum.lost if name in quorum.voters]
-    running = [name for name in lost if ports.get(name) in _RUNS]
+    running = [name for name in lost if ports.get(name) in _RUNNING_NODE_PORT_STATES]
     stopped = [name for name in lost if name not in running]
     gone = [name for name in lost if ports.get(name) == "closed"]
     cause, action, advice = "", f"start {', '.join(stopped)}", ""
     if len(quorum.voters) - len(stopped) >= quorum.needed:
         cause = f"enough voters run, but this node gets no answer from {', '.join(running)}"
-        action = f"{_NETWORK}, or restart a member that hangs"
+        action = f"{_REPAIR_NETWORK_ADVICE}, or restart a member that hangs"
     elif len(quorum.voters) - len(gone) < quorum.needed:
         advice = (
             f"{action}. If their disks are lost for good: stop the members that are left, run "
@@ -74,7 +79,7 @@ def check_majority(report: Report) -> Iterator[Finding]:
         advice = f"{action}. If they are lost for good, see 'A lost majority' in the manual"
     yield finding(
         "no-majority",
-        CLUSTER,
+        CLUSTER_SUBJECT_NAME,
         problem,
         headline=str(quorum),
         cause=cause,
@@ -107,19 +112,19 @@ def absent(report: Report) -> Iterator[Finding]:
             problem, code = "it is connected but does not answer", "member-silent"
         elif port == "hangs":
             problem, code = "its port is open, but it does not answer", "member-silent"
-        elif port in _RUNS:
+        elif port in _RUNNING_NODE_PORT_STATES:
             problem, code = "it runs, but is not reached at its peer-url", "member-silent"
-            texts["action"] = _NETWORK
+            texts["action"] = _REPAIR_NETWORK_ADVICE
         else:
             since = f" since {member['since']}" if member.get("since") else ""
             problem, code = f"it is down{since}", "member-down"
             texts["text"] = f"{name}: it is down: {reason}" if reason else ""
-            texts |= _for_member_down(member, is_stopped=port == "closed", quorum=quorum)
+            texts |= _advice_for_down_member(member, is_stopped=port == "closed", quorum=quorum)
         found = finding(code, name, problem, is_mild=False, **texts)
         yield replace(found, leaves_no_spare=quorum.has_no_spare)
 
 
-def _for_member_down(
+def _advice_for_down_member(
     member: Mapping[str, Any], *, is_stopped: bool, quorum: Quorum
 ) -> dict[str, str]:
     name = member["name"]
@@ -134,7 +139,7 @@ def _for_member_down(
     # Advise replacing or removing the node only if there is a leader, which membership changes
     # need.
     if quorum.has_leader:
-        argument = shell_arguments(name)
+        argument = format_shell_arguments(name)
         advice += (
             f". If its disk is lost: `kingbus member replace {argument}`, then start it with an "
             f"empty data-dir. If it is gone for good: `kingbus member remove {argument}`"
@@ -150,8 +155,10 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
     recovered = [pair for pair in member_problems(report) if pair[1]["code"] == "no-redundancy"]
     if not recovered and (len(quorum.voters) != 2 or not quorum.has_leader):
         return
-    action = _next_voter(report, quorum)
-    advice = "" if action else ADD_VOTERS.format(via=_admin_url(report, report["node"]["name"]))
+    action = _advice_to_promote_learner(report, quorum)
+    advice = (
+        "" if action else ADD_VOTERS_ADVICE.format(via=_admin_url(report, report["node"]["name"]))
+    )
     for name, each in recovered:
         yield finding(
             "no-redundancy", name, each["text"], is_mild=False, action=action, advice=advice
@@ -162,7 +169,7 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
     problem = "only two voters are left" if had_more else "it has only two voters"
     found = finding(
         "no-redundancy",
-        CLUSTER,
+        CLUSTER_SUBJECT_NAME,
         problem,
         is_mild=not had_more,
         headline=problem,
@@ -173,7 +180,7 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
     yield replace(found, leaves_no_spare=True)
 
 
-def _next_voter(report: Report, quorum: Quorum) -> str:
+def _advice_to_promote_learner(report: Report, quorum: Quorum) -> str:
     """Return the advice for turning one of the learners into a voter, or "" if no learner can
     become a voter.
     """
@@ -183,7 +190,7 @@ def _next_voter(report: Report, quorum: Quorum) -> str:
     if catching_up := [name for name in ready if name in coming]:
         return f"wait: {catching_up[0]} becomes a voter as soon as it has caught up"
     if ready:
-        return f"kingbus member promote {shell_arguments(ready[0])}"
+        return f"kingbus member promote {format_shell_arguments(ready[0])}"
     if coming:
         return f"start {coming[0]}: it becomes a voter as soon as it has caught up"
     return ""
@@ -212,14 +219,14 @@ def behind(report: Report) -> Iterator[Finding]:
 
 def _describe_lag(member: Mapping[str, Any]) -> str:
     if copy := member.get("copying"):
-        return copy_text(
+        return describe_copy_progress(
             copy["donor"], copy["done_bytes"], copy["total_bytes"], copy["seconds_left"]
         )
     size, seconds = member.get("behind_bytes") or 0, member.get("behind_seconds") or 0
-    if size <= BEHIND_BYTES and seconds <= BEHIND_SECONDS:
+    if size <= MEMBER_LAG_WARNING_BYTES and seconds <= MEMBER_LAG_WARNING_SECONDS:
         return ""
     amount = f"{format_size(size)} and " if size else ""
-    return f"{amount}{duration(seconds)} behind the leader"
+    return f"{amount}{format_duration_rounded_down(seconds)} behind the leader"
 
 
 def listeners(report: Report) -> Iterator[Finding]:
@@ -228,7 +235,7 @@ def listeners(report: Report) -> Iterator[Finding]:
     """
     status = report["cluster_status"]
     up = [each for each in status["members"] if each["isUp"]] if status else []
-    is_needed = status is not None and lacks_listener(status)
+    is_needed = status is not None and is_replica_listener_missing(status)
     if not is_needed and not any(each["listener"] for each in up):
         return
     taken = [address for each in up if (address := each["listener"])]
@@ -249,7 +256,8 @@ def listeners(report: Report) -> Iterator[Finding]:
                 is_mild=not is_needed,
                 headline="no member listens for replicas",
                 action=f"kingbus server start --admin {_admin_url(report, member['name'])} "
-                f"--addr {shell_word(address or 'HOST:PORT')} --user {shell_word(user)} "
+                f"--addr {quote_shell_word(address or 'HOST:PORT')} "
+                f"--user {quote_shell_word(user)} "
                 "--password-file FILE",
             )
 
@@ -272,13 +280,13 @@ def _suggest_listener(report: Report, name: str, taken: Sequence[str]) -> str:
         return ""
     if all(each.host in hosts.values() for each in others):
         return str(Address(host=own, port=others[0].port))
-    return taken[0] if all(each.host in _ANY_HOST for each in others) else ""
+    return taken[0] if all(each.host in _WILDCARD_BIND_ADDRESSES for each in others) else ""
 
 
 def _admin_url(report: Report, name: str) -> str:
     """Return a member's admin URL quoted for a shell, or the placeholder "URL" if it is unknown."""
     urls = next((each["adminURLs"] for each in report["cluster"] if each["name"] == name), None)
-    return shell_word(urls[0]) if urls else "URL"
+    return quote_shell_word(urls[0]) if urls else "URL"
 
 
 def versions(report: Report) -> Iterator[Finding]:
@@ -289,4 +297,8 @@ def versions(report: Report) -> Iterator[Finding]:
             running.setdefault(version, []).append(member["name"])
     if len(running) > 1:
         listed = "; ".join(f"{', '.join(names)}: {each}" for each, names in sorted(running.items()))
-        yield finding("versions-differ", CLUSTER, f"the members run different versions ({listed})")
+        yield finding(
+            "versions-differ",
+            CLUSTER_SUBJECT_NAME,
+            f"the members run different versions ({listed})",
+        )

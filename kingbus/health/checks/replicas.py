@@ -10,44 +10,59 @@ from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.checks.warnings import member_problems
 from kingbus.health.report import Report, attached_replicas
-from kingbus.health.status_rows import member_rows, replica_names, sources_of
-from kingbus.health.summary import SOON_SECONDS, cut_off_in, duration, urgency
-from kingbus.health.table import TABLE
-from kingbus.mysql.versions import SOURCE_LISTS, version_of
-from kingbus.texts import add_command, for_channel, seed_command, shell_arguments
+from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
+from kingbus.health.summary import (
+    CUT_OFF_WARNING_SECONDS,
+    cut_off_urgency_key,
+    describe_time_until_cut_off,
+    format_duration_rounded_down,
+)
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
+from kingbus.texts import (
+    add_channel_option,
+    format_shell_arguments,
+    instance_add_command,
+    instance_seed_command,
+)
 
-_REFUSALS: Final = {
+_CAUSE_AND_ADVICE_BY_REFUSAL: Final = {
     "purged": (
         "it needs transactions that are purged",
-        f"rebuild it: `{seed_command()}`",
+        f"rebuild it: `{instance_seed_command()}`",
     ),
     "ahead": (
         "it has transactions that the relay lacks",
         (
             "compare its gtid_executed with that of the source. If the relay only lacked them "
             "briefly: `START REPLICA`; if the source has lost them, rebuild the replica: "
-            f"`{seed_command()}`"
+            f"`{instance_seed_command()}`"
         ),
     ),
 }
 """The cause and the advice for each reason for which the relay refuses a replica."""
-_OTHER_REFUSAL: Final = ("its Last_IO_Error has the reason", TABLE["replica-does-not-fit"].advice)
-_SOON: Final = "will be cut off within the hour"
+_DEFAULT_REFUSAL_TEXTS: Final = (
+    "its Last_IO_Error has the reason",
+    PROBLEM_KINDS_BY_CODE["replica-does-not-fit"].advice,
+)
+_CUT_OFF_SOON_TEXT: Final = "will be cut off within the hour"
 
 
 def refused(report: Report) -> Iterator[Finding]:
     """Report replicas that the relay refused with error 1236, after which they do not reconnect."""
     status, names = report["cluster_status"], replica_names(report)
     found = [each for each in status["away"] if each.get("refusal")] if status else []
-    counts = Counter(_state(report, replica) for replica in found)
+    counts = Counter(_absent_replica_state(report, replica) for replica in found)
     for replica in found:
-        cause, advice = _REFUSALS.get(replica["refusal"] or "", _OTHER_REFUSAL)
+        cause, advice = _CAUSE_AND_ADVICE_BY_REFUSAL.get(
+            replica["refusal"] or "", _DEFAULT_REFUSAL_TEXTS
+        )
         name = f"replica {names.of(replica)}"
-        state = _state(report, replica)
+        state = _absent_replica_state(report, replica)
         who = f"{name} is" if counts[state] == 1 else f"{counts[state]} replicas are"
         how = f"{state} with error 1236"
         yield finding(
-            replica_states.CODES[state],
+            replica_states.PROBLEM_CODE_BY_REPLICA_STATE[state],
             name,
             f"it is {how}, and has stopped at {replica['last_seen']}",
             text=f"{name} is {how}: {cause}",
@@ -63,7 +78,7 @@ def lost(report: Report) -> Iterator[Finding]:
     """Report absent replicas whose last binlog file has been purged and is not in the archive."""
     names = replica_names(report)
     for replica in _absent_replicas(report):
-        if _state(report, replica) == "cut off":
+        if _absent_replica_state(report, replica) == "cut off":
             yield finding(
                 "replica-cut-off",
                 f"replica {names.of(replica)}",
@@ -73,9 +88,9 @@ def lost(report: Report) -> Iterator[Finding]:
                 "longer reach back that far",
                 # The replica may have read the file to its end, so advise restarting it before
                 # rebuilding it.
-                action=TABLE["replica-away"].action,
+                action=PROBLEM_KINDS_BY_CODE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
-                f"purged transactions. Then rebuild it: `{seed_command()}`. "
+                f"purged transactions. Then rebuild it: `{instance_seed_command()}`. "
                 + _forget_advice(replica),
             )
 
@@ -84,13 +99,19 @@ def away(report: Report) -> Iterator[Finding]:
     """Report disconnected replicas that could still resume replication. This is only a warning
     unless most replicas are disconnected.
     """
-    names, most, unlisted = replica_names(report), _most_are_away(report), _unlisted_cause(report)
+    names, most, unlisted = (
+        replica_names(report),
+        _describe_majority_absence(report),
+        _describe_silent_member_cause(report),
+    )
     for replica in _absent_replicas(report):
-        if _state(report, replica) == "cut off":
+        if _absent_replica_state(report, replica) == "cut off":
             continue
         name, left = f"replica {names.of(replica)}", replica["seconds_until_cut_off"]
-        is_urgent = left is not None and left < SOON_SECONDS and not replica["is_cut_off"]
-        soon = f", and {cut_off_in(left or 0)}" if is_urgent else ""
+        is_urgent = (
+            left is not None and left < CUT_OFF_WARNING_SECONDS and not replica["is_cut_off"]
+        )
+        soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
         found = finding(
             code,
@@ -99,35 +120,37 @@ def away(report: Report) -> Iterator[Finding]:
             is_mild=not most,
             text=f"{name} is away{soon}",
             headline=most,
-            plural="are away" + (f", and {_SOON}" if is_urgent else ""),
+            plural="are away" + (f", and {_CUT_OFF_SOON_TEXT}" if is_urgent else ""),
             cause=f"it was last attached at {replica['last_seen']}: it was stopped, got an error, "
             f"or cannot reach the members{unlisted}",
-            advice=f"{TABLE[code].advice}. {_forget_advice(replica)}",
+            advice=f"{PROBLEM_KINDS_BY_CODE[code].advice}. {_forget_advice(replica)}",
         )
-        yield _with_move(found, report, replica)
+        yield _add_advice_to_move_replica(found, report, replica)
 
 
-def _with_move(found: Finding, report: Report, replica: SeenReplicaData) -> Finding:
+def _add_advice_to_move_replica(
+    found: Finding, report: Report, replica: SeenReplicaData
+) -> Finding:
     """Add advice on moving a replica that may know only the address of a member that is down."""
     down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
     channel = replica["channel"]
-    if not down or (source := sources_of(report).get(channel)) is None:
+    if not down or (source := receiver_status_by_channel(report).get(channel)) is None:
         return found
     rows = [row for row in source.get("instances", ()) if row["identity"] == replica["uuid"]]
     if not rows:
         move = f"If it knows only {down}, start that member, or point the replica at another"
         return replace(found, action=f"{found.action}. {move}", advice=f"{found.advice}. {move}")
     row = rows[0]
-    if version_of(row["version"] or "").is_mysql_from(*SOURCE_LISTS):
+    if parse_server_version(row["version"] or "").is_mysql_at_least(*MANAGED_SOURCE_LIST_VERSION):
         return found
-    command = add_command(row["address"]) + ("" if row["may_promote"] else " --no-promote")
-    command = for_channel(command, channel)
+    command = instance_add_command(row["address"]) + ("" if row["may_promote"] else " --no-promote")
+    command = add_channel_option(command, channel)
     advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
     # Keep this finding from being merged with others, because each replica needs its own command.
     return replace(found, action=command, advice=advice, plural="")
 
 
-def _most_are_away(report: Report) -> str:
+def _describe_majority_absence(report: Report) -> str:
     """Return a text such as "3 of 4 replicas are away" if most replicas are absent, and otherwise
     "".
 
@@ -142,11 +165,11 @@ def _most_are_away(report: Report) -> str:
         return ""
     # Refused and cut-off replicas count towards the majority, but the text counts only those in the
     # state "away".
-    count -= sum(_state(report, replica) != "away" for replica in status["away"])
+    count -= sum(_absent_replica_state(report, replica) != "away" for replica in status["away"])
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 
-def _unlisted_cause(report: Report) -> str:
+def _describe_silent_member_cause(report: Report) -> str:
     """Return a further possible cause of a replica's absence: it may be attached to a member that
     does not answer.
     """
@@ -154,19 +177,25 @@ def _unlisted_cause(report: Report) -> str:
     return f". Or it is still at {', '.join(silent)}, which gives no answer" if silent else ""
 
 
-def _forget(replica: SeenReplicaData) -> str:
-    return f"kingbus replica forget {shell_arguments(replica['uuid'], channel=replica['channel'])}"
+def _replica_forget_command(replica: SeenReplicaData) -> str:
+    return (
+        "kingbus replica forget "
+        f"{format_shell_arguments(replica['uuid'], channel=replica['channel'])}"
+    )
 
 
 def _forget_advice(replica: SeenReplicaData) -> str:
-    return f"If it is gone for good, or has a new server_uuid: `{_forget(replica)}`"
+    return f"If it is gone for good, or has a new server_uuid: `{_replica_forget_command(replica)}`"
 
 
 def _rebuild_advice(replica: SeenReplicaData) -> str:
     """Return the advice to rebuild a replica and forget its old UUID, which would otherwise be
     reported as absent for a day.
     """
-    return f"{TABLE['replica-cut-off'].action}; if its server_uuid changes: {_forget(replica)}"
+    return (
+        f"{PROBLEM_KINDS_BY_CODE['replica-cut-off'].action}; if its "
+        f"server_uuid changes: {_replica_forget_command(replica)}"
+    )
 
 
 def _absent_replicas(report: Report) -> list[SeenReplicaData]:
@@ -175,32 +204,33 @@ def _absent_replicas(report: Report) -> list[SeenReplicaData]:
     """
     status = report["cluster_status"]
     found = status["away"] if status else ()
-    return sorted((each for each in found if not each.get("refusal")), key=urgency)
+    return sorted((each for each in found if not each.get("refusal")), key=cut_off_urgency_key)
 
 
 def slow(report: Report) -> Iterator[Finding]:
     """Report attached replicas that lag in receiving transactions from the relay."""
-    names, kind = replica_names(report), TABLE["replica-slow"]
-    for replica in sorted(attached_replicas(report), key=urgency):
-        if replica_states.of_attached(replica) != "lagging":
+    names, kind = replica_names(report), PROBLEM_KINDS_BY_CODE["replica-slow"]
+    for replica in sorted(attached_replicas(report), key=cut_off_urgency_key):
+        if replica_states.state_of_attached_replica(replica) != "lagging":
             continue
-        lag = f", {duration(replica['lag_seconds'])} behind in receiving"
+        lag = f", {format_duration_rounded_down(replica['lag_seconds'])} behind in receiving"
         left = replica.get("seconds_until_cut_off")
         name = f"replica {names.of(replica)}"
-        is_urgent = left is not None and left < SOON_SECONDS
-        soon = f", and {cut_off_in(left or 0)}" if is_urgent else ""
+        is_urgent = left is not None and left < CUT_OFF_WARNING_SECONDS
+        soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         yield finding(
             "replica-cut-off-soon" if is_urgent else "replica-slow",
             name,
             f"it is lagging{lag}{soon}",
             is_mild=is_urgent,
             text=f"{name} is lagging{soon or lag}",
-            plural="are lagging" + (f", and {_SOON}" if is_urgent else " by more than a minute"),
+            plural="are lagging"
+            + (f", and {_CUT_OFF_SOON_TEXT}" if is_urgent else " by more than a minute"),
             cause=kind.cause,
             action=kind.action,
             advice=kind.advice,
         )
 
 
-def _state(report: Report, replica: SeenReplicaData) -> replica_states.State:
-    return replica_states.of_absent(replica, report["archive"])
+def _absent_replica_state(report: Report, replica: SeenReplicaData) -> replica_states.State:
+    return replica_states.state_of_absent_replica(replica, report["archive"])

@@ -4,22 +4,22 @@ from collections.abc import Iterable, Iterator
 
 from kingbus.api_types import SourceLoginData
 from kingbus.health.checks.finding import Finding, finding
-from kingbus.texts import plain, shell_arguments
+from kingbus.texts import escape_and_truncate, format_shell_arguments
 
 
-def user_of(login: SourceLoginData) -> str:
+def format_user_name(login: SourceLoginData) -> str:
     """Return the name of a relay user as it appears in the subject of a finding."""
-    return plain(f"user {login['name']}@{login['host']}".removesuffix("@%"))
+    return escape_and_truncate(f"user {login['name']}@{login['host']}".removesuffix("@%"))
 
 
-def refused_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
+def check_refused_source_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
     """Report the users whose account the source refuses. An unreachable source is reported by other
     checks.
     """
     for login in logins:
         if login["result"] != "refused":
             continue
-        command = "kingbus user set " + shell_arguments(
+        command = "kingbus user set " + format_shell_arguments(
             login["name"],
             host="" if login["host"] == "%" else login["host"],
             channel=login["channel"],
@@ -27,8 +27,9 @@ def refused_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
         )
         yield finding(
             "queries-refused",
-            user_of(login),
-            f"its statements fail, as the source refuses the account {plain(login['queries_as'])}",
+            format_user_name(login),
+            "its statements fail, as the source refuses the account "
+            f"{escape_and_truncate(login['queries_as'])}",
             cause=login["reason"],
             action=command,
             advice=f"store the account's password: `{command}`. If the account is locked, expired "

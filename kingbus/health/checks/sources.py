@@ -8,26 +8,31 @@ from kingbus.api_types import SyncerStatusData
 from kingbus.health.checks.finding import Finding, finding, finding_from_member
 from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
-from kingbus.health.released_texts import error_code_of
+from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import Report
-from kingbus.health.source_effects import COMMITS_WAIT, holds_commits, release, waiting_commits
-from kingbus.health.status_rows import sources_of
-from kingbus.health.summary import LAG_SECONDS, duration
-from kingbus.health.table import END_MAINTENANCE
+from kingbus.health.source_effects import (
+    COMMITS_WAIT_TEXT,
+    describe_waiting_commits,
+    holds_commits,
+    release,
+)
+from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
+from kingbus.health.table import END_MAINTENANCE_COMMAND
 from kingbus.inputs.units import parse_time
-from kingbus.mysql.versions import version_of
-from kingbus.problems import CLOCK_SECONDS_MAX
+from kingbus.mysql.versions import parse_server_version
+from kingbus.problems import CLOCK_SKEW_SECONDS_MAX
 
-PURGE_SECONDS: Final = 86400
+PURGE_WARNING_LEAD_SECONDS: Final = 86400
 """How long in advance to warn that the source will purge transactions that the relay lacks. An
 operator needs time to react, even on a Sunday.
 """
 
-_AT_PROVIDERS: Final = (
+_CLOUD_RETENTION_ADVICE: Final = (
     "On Azure it is a server parameter; on RDS and Aurora: "
     "`CALL mysql.rds_set_configuration('binlog retention hours', 168)`"
 )
-_FAILURES: Final = {
+_FAILURE_TEXT_BY_CODE: Final = {
     "source-unreachable": "it cannot be reached",
     "source-privilege": "its user may not replicate",
     "source-password": "it refuses user or password",
@@ -39,15 +44,15 @@ def servers(report: Report) -> Iterator[Finding]:
     """Report the problems that the leader has found at the sources, the candidates and the former
     sources.
     """
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         for problem in source.get("problems") or ():
             what = "source" if problem["subject"] == source.get("current_addr") else "server"
             subject = f"{what} {problem['subject']}" + (f" of channel {channel}" if channel else "")
             text = problem["text"]
             found = finding_from_member(problem, subject, is_mild=False, text=text, headline=text)
-            is_cause = what == "source" and problem["code"] == error_code_of(source)
+            is_cause = what == "source" and problem["code"] == get_receiver_error_code(source)
             if is_cause and source["status"] != "running":
-                found = _with_outage(found, source)
+                found = _add_waiting_commits_note(found, source)
             yield found.of_channel(channel)
 
 
@@ -56,19 +61,21 @@ def check_receivers(report: Report) -> Iterator[Finding]:
     lacks_room = any(
         problem["code"] in {"disk-full", "reserve-full"} for _, problem in member_problems(report)
     )
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
             continue
-        if lacks_room and error_code_of(source) == "reserve-full":
+        if lacks_room and get_receiver_error_code(source) == "reserve-full":
             continue  # Skip the source, because another finding already reports the full disk.
         of_source = (
             problem
             for problem in source.get("problems") or ()
             if problem["subject"] == source.get("current_addr")
         )
-        if any(problem["code"] == error_code_of(source) for problem in of_source):
+        if any(problem["code"] == get_receiver_error_code(source) for problem in of_source):
             continue  # Skip the source, because `servers` already reports this problem.
-        yield _not_pulled(source, _name(source, channel)).of_channel(channel)
+        yield _build_not_replicating_finding(
+            source, _format_source_name(source, channel)
+        ).of_channel(channel)
 
 
 def waiting(report: Report) -> Iterator[Finding]:
@@ -82,22 +89,22 @@ def waiting(report: Report) -> Iterator[Finding]:
             yield finding(
                 "commits-wait",
                 name,
-                f"{COMMITS_WAIT}, which has no leader",
-                headline=COMMITS_WAIT,
+                f"{COMMITS_WAIT_TEXT}, which has no leader",
+                headline=COMMITS_WAIT_TEXT,
                 action="bring a majority of the members back",
                 advice=f"bring a majority of the members back. {release(address)}",
             ).of_channel(channel)
         return
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         is_passing = source["status"] == "connecting" and not source.get("error")
         if source["status"] == "running" or is_passing or not holds_commits(source):
             continue
-        is_lost = error_code_of(source) == "source-unreachable"
-        text = f"if it is up, {COMMITS_WAIT}" if is_lost else COMMITS_WAIT
-        cause = _not_pulled(source, "")
+        is_lost = get_receiver_error_code(source) == "source-unreachable"
+        text = f"if it is up, {COMMITS_WAIT_TEXT}" if is_lost else COMMITS_WAIT_TEXT
+        cause = _build_not_replicating_finding(source, "")
         yield finding(
             "commits-wait",
-            _name(source, channel),
+            _format_source_name(source, channel),
             text,
             headline=text,
             cause="nothing is pulled from it, and it has semi-sync on",
@@ -107,12 +114,12 @@ def waiting(report: Report) -> Iterator[Finding]:
         ).of_channel(channel)
 
 
-def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
+def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Finding:
     """Add to a finding that the source's commits are waiting, if they are.
 
     With semi-sync, whatever keeps the receiver away also stops the source's writes.
     """
-    waiting = waiting_commits(source)
+    waiting = describe_waiting_commits(source)
     if not waiting:
         return found
     advice = found.advice
@@ -125,7 +132,7 @@ def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
     # own.
     if holds_commits(source):
         return replace(found, is_broken=True, advice=advice)
-    headline = f"{found.headline}; {COMMITS_WAIT}"
+    headline = f"{found.headline}; {COMMITS_WAIT_TEXT}"
     if found.code == "source-unreachable":
         waiting, headline = f"if it is up, {waiting}", found.headline
     return replace(
@@ -138,12 +145,16 @@ def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
     )
 
 
-def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
-    status, error, code = source["status"], source.get("error") or "", error_code_of(source)
+def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Finding:
+    status, error, code = (
+        source["status"],
+        source.get("error") or "",
+        get_receiver_error_code(source),
+    )
     if status == "stopped" and not error:
         problem = "nothing is pulled from it"
         found = finding("source-stopped", name, problem, headline="source stopped")
-        return _with_outage(found, source)
+        return _add_waiting_commits_note(found, source)
     if status == "connecting" and not error:
         headline = "the receiver is connecting to the source"
         problem = "it has not answered yet"
@@ -152,8 +163,8 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
         return replace(found, is_broken=False)
     # Prefer the leader's hint to the general advice, because it names the GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
-    code = code if code in _FAILURES else "source-error"
-    problem = _FAILURES.get(code, "the relay receives nothing from it")
+    code = code if code in _FAILURE_TEXT_BY_CODE else "source-error"
+    problem = _FAILURE_TEXT_BY_CODE.get(code, "the relay receives nothing from it")
     cause = error.removesuffix(f" ({hint})")
     what = f"source {status}"
     # Point to the status instead of advising a retry, which does not help where an operator has to
@@ -162,8 +173,10 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
     if code == "source-unreachable":
         is_waiting = source.get("code") not in {None, "unreachable", "source"}
         what = "nothing comes from the source" if is_waiting else "the source cannot be reached"
-        if any(each.get("step") == END_MAINTENANCE for each in source.get("problems") or ()):
-            action = f"start the source again, and only then run {END_MAINTENANCE}"
+        if any(
+            each.get("step") == END_MAINTENANCE_COMMAND for each in source.get("problems") or ()
+        ):
+            action = f"start the source again, and only then run {END_MAINTENANCE_COMMAND}"
     found = finding(
         code,
         name,
@@ -174,29 +187,31 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
         action=action,
         advice=hint,
     )
-    return _with_outage(found, source)
+    return _add_waiting_commits_note(found, source)
 
 
 def check_running_sources(report: Report) -> Iterator[Finding]:
     """Report problems of sources from which the relay is pulling: lag, a wrong role or setting, or
     inactive semi-sync.
     """
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
-            for late in _while_running(source, _name(source, channel)):
+            for late in _check_running_source(source, _format_source_name(source, channel)):
                 yield late.of_channel(channel)
 
 
-def _while_running(source: SyncerStatusData, name: str) -> Iterator[Finding]:
+def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Finding]:
     if error := source.get("error"):
-        if error_code_of(source) == "source-role":
+        if get_receiver_error_code(source) == "source-role":
             problem = f"it is not a {source['follows']} of its replication group"
             yield finding("source-role", name, problem, text=f"{name}: {error}", cause=error)
         else:
             problem = "one of its settings keeps transactions from the relay"
             yield finding("source-setting", name, problem, cause=error)
-    if (behind := source.get("seconds_behind_source") or 0) > LAG_SECONDS:
-        yield finding("source-lag", name, f"the relay is {duration(behind)} behind it")
+    if (behind := source.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS:
+        yield finding(
+            "source-lag", name, f"the relay is {format_duration_rounded_down(behind)} behind it"
+        )
     codes = {problem["code"] for problem in source.get("problems") or ()}
     is_reported = codes & {"semi-sync-off", "semi-sync-timed-out", "semi-sync-shared"}
     if source.get("semi_sync") and not source.get("semi_sync_active") and not is_reported:
@@ -213,32 +228,35 @@ def check_source_retention(report: Report) -> Iterator[Finding]:
     """Report sources that will soon purge transactions that the relay lacks, as of
     `report["now"]`.
     """
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         keeps, received = source.get("source_keeps_seconds"), source.get("last_received")
         if source["status"] == "running":
             lacks: float = source.get("seconds_behind_source") or 0
         else:
             lacks = report["now"] - parse_time(received) if received else 0
-        if keeps is None or lacks <= LAG_SECONDS:
+        if keeps is None or lacks <= LAG_WARNING_SECONDS:
             continue
         left = keeps - lacks
-        if left < min(PURGE_SECONDS, keeps / 2):
-            action = _keep_longer(source, lacks)
-            when = f"in {duration(left)}" if left > 0 else "now"
+        if left < min(PURGE_WARNING_LEAD_SECONDS, keeps / 2):
+            action = _advise_longer_retention(source, lacks)
+            when = f"in {format_duration_rounded_down(left)}" if left > 0 else "now"
             kept = (
-                f"closed binlog files for {duration(keeps)}" if keeps else "no closed binlog files"
+                f"closed binlog files for {format_duration_rounded_down(keeps)}"
+                if keeps
+                else "no closed binlog files"
             )
             yield finding(
                 "source-purges",
-                _name(source, channel),
+                _format_source_name(source, channel),
                 f"{when} it may purge transactions that the relay has not received",
-                cause=f"it keeps {kept}, but the relay's newest event is {duration(lacks)} old",
+                cause=f"it keeps {kept}, but the relay's newest event is "
+                f"{format_duration_rounded_down(lacks)} old",
                 action=action,
-                advice=f"until the relay has caught up, {action}. {_AT_PROVIDERS}",
+                advice=f"until the relay has caught up, {action}. {_CLOUD_RETENTION_ADVICE}",
             )
 
 
-def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
+def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
     """Advise a longer binlog retention: 30 days, or a week more than the relay's lag if that is
     longer.
     """
@@ -247,25 +265,25 @@ def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
     if not source.get("source_keeps_seconds"):
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
-    if version_of(version).is_mariadb_or_before(8):
+    if parse_server_version(version).is_mariadb_or_before(8):
         return f"at the source: SET GLOBAL expire_logs_days = {days}"
     return f"at the source: SET GLOBAL binlog_expire_logs_seconds = {days * 86400}"
 
 
 def clocks(report: Report) -> Iterator[Finding]:
     """Report sources whose clock differs from the leader's."""
-    for channel, source in sources_of(report).items():
+    for channel, source in receiver_status_by_channel(report).items():
         ahead = source.get("clock_difference_seconds") or 0
-        if abs(ahead) >= CLOCK_SECONDS_MAX:
+        if abs(ahead) >= CLOCK_SKEW_SECONDS_MAX:
             way = "ahead of" if ahead > 0 else "behind"
             yield finding(
                 "clock-differs",
-                _name(source, channel),
+                _format_source_name(source, channel),
                 f"its clock is {abs(ahead)} s {way} that of the leader",
                 cause="one of the clocks is wrong, or was when the receiver connected",
             )
 
 
-def _name(source: SyncerStatusData, channel: str) -> str:
+def _format_source_name(source: SyncerStatusData, channel: str) -> str:
     address = source.get("current_addr") or source["mysql_addr"]
     return f"source {address}" + (f" of channel {channel}" if channel else "")

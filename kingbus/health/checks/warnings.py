@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import ProblemData
-from kingbus.health.checks.finding import Finding, finding_from_member, measures_of
-from kingbus.health.released_texts import problems_of
+from kingbus.health.checks.finding import Finding, finding_from_member, iter_member_measurements
+from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import Report
-from kingbus.problems import NO_TAKEOVER
+from kingbus.problems import TAKEOVER_UNREADY_CODE
 
-_HEADLINES: Final = {
+_HEADLINE_BY_PROBLEM_CODE: Final = {
     "disk-full": "the disk is full on {}",
     "disk-stalls": "the disk stalls on {}",
     "log-damaged": "the log is damaged on {}",
@@ -27,8 +27,12 @@ def member_problems(report: Report) -> list[tuple[str, ProblemData]]:
     """List all problems that members have reported, each with the member's name."""
     status = report["cluster_status"]
     if status is None:
-        return [(report["node"]["name"], each) for each in problems_of(report["node"])]
-    return [(member["name"], each) for member in status["members"] for each in problems_of(member)]
+        return [(report["node"]["name"], each) for each in iter_member_problems(report["node"])]
+    return [
+        (member["name"], each)
+        for member in status["members"]
+        for each in iter_member_problems(member)
+    ]
 
 
 def check_member_problems(report: Report) -> Iterator[Finding]:
@@ -41,14 +45,14 @@ def check_member_problems(report: Report) -> Iterator[Finding]:
     is_source_away = any(each.get("status") in {"connecting", "error"} for each in sources)
     for name, problem in found:
         code = problem["code"]
-        if code == "disk-small" and name in dict(measures_of(report)):
+        if code == "disk-small" and name in dict(iter_member_measurements(report)):
             # Skip this warning from the node's start, because `machines.check_disk_space` checks
             # the present state.
             continue
         if code == "no-redundancy":
             # Skip this problem, because `members.check_redundancy` reports it with better advice.
             continue
-        if code == NO_TAKEOVER and is_source_away:
+        if code == TAKEOVER_UNREADY_CODE and is_source_away:
             # Skip this problem while the source is unreachable, because every voting node would
             # repeat that failure.
             continue
@@ -57,5 +61,5 @@ def check_member_problems(report: Report) -> Iterator[Finding]:
             problem,
             name,
             is_mild=is_stranger and code == "replicas-login",
-            headline=_HEADLINES.get(code, "").format(names),
+            headline=_HEADLINE_BY_PROBLEM_CODE.get(code, "").format(names),
         )

@@ -8,26 +8,26 @@ from collections.abc import Collection
 from typing import Final
 
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, GtidSet
-from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared.channels import Channel, Origin
-from kingbus.procedures.shared.sets import gtids_beyond, short
-from kingbus.procedures.shared.upstreams import feeding_links
-from kingbus.state.choice import written_by
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
+from kingbus.procedures.shared.upstreams import list_channels_from_source
+from kingbus.state.choice import select_gtids_written_by
 from kingbus.statements.statement import Table
-from kingbus.texts import plain, shell_word
+from kingbus.texts import escape_and_truncate, quote_shell_word
 
-_NAMES_MAX: Final = 300
-_LEAVE_IT: Final = "leave it where it is"
+_NAME_LIST_CHARS_MAX: Final = 300
+_LEAVE_REPLICA_HINT: Final = "leave it where it is"
 
 
 class NotYetError(KingbusError):
     """The server cannot be moved now, but running replication may change that within seconds."""
 
 
-def check_all(
+def check_server_can_be_moved(
     survey: Survey, channel: Channel | None, *, again: str, may_promote: bool, stays: bool = False
 ) -> None:
     """Raise KingbusError unless the server can safely get the source's transactions from the relay.
@@ -37,26 +37,27 @@ def check_all(
     InexactRewindError if the server needs a new copy.
     """
     if channel is None:
-        _check_restored(survey)
+        _check_restored_backup(survey)
     else:
         _check_channel(survey, channel, stays=stays)
     if channel is None or channel.origin is not Origin.RELAY:
-        _check_domains(survey)
+        _check_gtid_domains_differ(survey)
         _check_relay_is_current(survey, channel)
     if channel is not None and channel.origin is Origin.INDIRECT:
-        _check_intermediates(survey, channel)
+        _check_intermediate_primaries(survey, channel)
     if not (stays and channel is not None and channel.link.receives == "Yes"):
         _check_relay_can_send_missing(survey, channel)
     _check_strict_mode(survey)
     if survey.foreign and may_promote:
         raise KingbusError(
             f"{survey.facts.address} has transactions that the source lacks, as from a second "
-            f"source or a local statement, so it must never be promoted: {short(survey.foreign)}",
+            "source or a local statement, so it must never be "
+            f"promoted: {abbreviate_gtid_set(survey.foreign)}",
             hint=f"attach it with its data as it is: {again} --no-promote",
         )
 
 
-def _check_restored(survey: Survey) -> None:
+def _check_restored_backup(survey: Survey) -> None:
     """Refuse a server without a channel for the source's transactions if it is not a copy of the
     source, or follows a diverged copy.
     """
@@ -85,7 +86,7 @@ def _check_restored(survey: Survey) -> None:
 def _check_strict_mode(survey: Survey) -> None:
     """Refuse a MariaDB server whose applier is bound to stop because of a local transaction."""
     facts = survey.facts
-    if survey.is_strict and not facts.unlogged and (ahead := _ahead_in_log(survey)):
+    if survey.is_strict and not facts.unlogged and (ahead := _local_gtids_ahead_of_source(survey)):
         raise KingbusError(
             f"{facts.address} has logged {ahead} itself, so with gtid_strict_mode its applier "
             "would stop at the source's next transaction",
@@ -94,30 +95,32 @@ def _check_strict_mode(survey: Survey) -> None:
         )
 
 
-def _ahead_in_log(survey: Survey) -> str:
+def _local_gtids_ahead_of_source(survey: Survey) -> str:
     """Return, as text, the GTIDs that a MariaDB server has written itself with sequence numbers
     that the source has not reached yet.
     """
     domains = Position.of(survey.history.gtids).last
-    ahead = Position.of(survey.foreign).beyond(survey.position or Position({}))
+    ahead = Position.of(survey.foreign).domains_ahead_of(survey.position or Position({}))
     return str(Position({each: end for each, end in ahead.last.items() if each in domains}))
 
 
 def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
     facts, link = survey.facts, channel.link
-    start = facts.dialect.on_channel(facts.dialect.start, link.name)
+    start = facts.dialect.statement_for_channel(facts.dialect.start, link.name)
     if link.apply_error:
         raise KingbusError(
             f"{facts.address} does not replicate: {link.apply_error}",
             hint=f"fix the cause, and run there before you repeat the command: {start}",
         )
     if facts.is_applier_blocked and not stays:
-        raise applier_is_blocked(facts.address)
+        raise blocked_applier_error(facts.address)
     if link.is_by_gtid:
         return
     if not facts.dialect.is_mariadb:
         _check_gtids_are_complete(survey, channel)
-    if must_drain(survey, channel) and (link.delay or link.receives != "Yes" or not link.applies):
+    if must_apply_relay_log_first(survey, channel) and (
+        link.delay or link.receives != "Yes" or not link.applies
+    ):
         option = (
             "MASTER_USE_GTID=slave_pos" if facts.dialect.is_mariadb else "MASTER_AUTO_POSITION=1"
         )
@@ -128,7 +131,7 @@ def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
         )
 
 
-def applier_is_blocked(address: str) -> NotYetError:
+def blocked_applier_error(address: str) -> NotYetError:
     return NotYetError(
         f"the applier of {address} waits for a lock of another session, so it could not be stopped "
         "for the move",
@@ -136,7 +139,7 @@ def applier_is_blocked(address: str) -> NotYetError:
     )
 
 
-def must_drain(survey: Survey, channel: Channel | None) -> bool:
+def must_apply_relay_log_first(survey: Survey, channel: Channel | None) -> bool:
     """Tell whether a channel must apply its whole relay log before it can change to GTIDs."""
     is_by_file = channel is not None and not channel.link.is_by_gtid
     return is_by_file and survey.facts.dialect.is_mariadb and survey.position is None
@@ -150,7 +153,7 @@ def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
     """
     had = survey.facts.executed.union(channel.seen)
     holes = survey.history.gtids.subtract(had)
-    for key, tag, _, last in written_by(survey.relay.source_uuid, had).runs():
+    for key, tag, _, last in select_gtids_written_by(survey.relay.source_uuid, had).runs():
         tail = GtidSet()
         tail.add(key, tag, last + 1, GTID_NUMBER_MAX)
         if not had.overlaps(tail):
@@ -161,13 +164,13 @@ def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
         )
         raise error(
             f"{survey.facts.address} replicates by file and position, and its gtid_executed lacks "
-            f"{short(holes)}, which it would get again",
+            f"{abbreviate_gtid_set(holes)}, which it would get again",
             hint="if it lags, let it catch up. If its tables already have these transactions, add "
             "them to its gtid_purged. Then repeat the command",
         )
 
 
-def _check_domains(survey: Survey) -> None:
+def _check_gtid_domains_differ(survey: Survey) -> None:
     """Refuse a MariaDB server whose sources share a GTID domain, because the server keeps only one
     position per domain.
     """
@@ -194,18 +197,20 @@ def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
             hint="kingbus source status",
         )
     had = _applied_gtids(survey).union(channel.seen) if channel else _applied_gtids(survey)
-    if ahead := gtids_beyond(survey.facts, had.intersect(survey.history.gtids), relay.executed):
+    if ahead := subtract_known_gtids(
+        survey.facts, had.intersect(survey.history.gtids), relay.executed
+    ):
         raise NotYetError(
-            f"the relay has not yet received what {address} has: {short(ahead)}",
+            f"the relay has not yet received what {address} has: {abbreviate_gtid_set(ahead)}",
             hint="kingbus source status",
         )
 
 
-def _check_intermediates(survey: Survey, channel: Channel) -> None:
+def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
     """Refuse a replica whose intermediate primary filters, delays or adds transactions."""
     address, link = survey.facts.address, channel.link
     between = [each for each in channel.upstreams if each.facts.uuid not in survey.history.source]
-    own_filters = _filter_pairs([*link.filters, *survey.facts.filters])
+    own_filters = _split_replication_filters([*link.filters, *survey.facts.filters])
     semi_sync = between[0].facts.semi_sync if between else None
     is_awaited = semi_sync and semi_sync.is_enabled and semi_sync.clients == semi_sync.needed
     if is_awaited and survey.acknowledges and link.receives == "Yes":
@@ -214,20 +219,21 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
             hint=f"switch semi-sync off at {link.address} first",
         )
     for upstream in between:
-        facts, feeding = upstream.facts, feeding_links(upstream.facts, survey.history)
+        facts, feeding = upstream.facts, list_channels_from_source(upstream.facts, survey.history)
         filters = [each for one in feeding for each in one.filters] or list(facts.filters)
         filters += [f"{name}={value}" for name, value in (facts.binlog_filters or {}).items()]
-        if filters and not _filter_pairs(filters) <= own_filters:
+        if filters and not _split_replication_filters(filters) <= own_filters:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which leaves changes out: "
-                f"{plain(', '.join(filters), _NAMES_MAX)}. The relay would send them all",
-                hint=f"give {address} the same replication filters first, or {_LEAVE_IT}",
+                f"{escape_and_truncate(', '.join(filters), _NAME_LIST_CHARS_MAX)}. "
+                "The relay would send them all",
+                hint=f"give {address} the same replication filters first, or {_LEAVE_REPLICA_HINT}",
             )
         if (delay := max((each.delay for each in feeding), default=0)) > link.delay:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which applies with a delay of "
                 f"{delay} s. The relay would send everything at once",
-                hint=f"give {address} that delay first, or {_LEAVE_IT}",
+                hint=f"give {address} that delay first, or {_LEAVE_REPLICA_HINT}",
             )
     if survey.tables is None or survey.source_tables is None:
         return
@@ -238,10 +244,10 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
             f"filters them out: {_format_tables(missing)}",
             hint=f"let this user log in at {link.address}, or let {address} catch up",
         )
-    _check_nothing_is_cut_off(survey, channel)
+    _check_no_table_loses_updates(survey, channel)
 
 
-def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
+def _check_no_table_loses_updates(survey: Survey, channel: Channel) -> None:
     """Refuse a replica whose channel also feeds tables that the relay's source does not have."""
     assert survey.tables is not None, "the caller has checked that"
     assert survey.source_tables is not None, "the caller has checked that"
@@ -249,14 +255,15 @@ def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
     if channel.upstreams:
         tables &= channel.upstreams[0].tables
     elif len(survey.channels) == 1:
-        gtids = survey.foreign.subtract(written_by(survey.facts.uuid, survey.foreign))
+        gtids = survey.foreign.subtract(select_gtids_written_by(survey.facts.uuid, survey.foreign))
     is_fed = survey.history.has_other_writers(gtids) and channel.link.receives == "Yes"
     if is_fed and (extra := tables - survey.source_tables):
-        name = f" --for-channel {shell_word(channel.link.name)}" if channel.link.name else ""
+        name = f" --for-channel {quote_shell_word(channel.link.name)}" if channel.link.name else ""
         raise KingbusError(
             f"the {channel.label} of {survey.facts.address} also brings transactions that the "
             f"relay lacks, and these tables would no longer be updated: {_format_tables(extra)}",
-            hint=f"{_LEAVE_IT}. If it does not need them, stop the channel, and run there what "
+            hint=f"{_LEAVE_REPLICA_HINT}. If it does not need them, "
+            "stop the channel, and run there what "
             f"`kingbus replica sql --user USER{name}` prints; then repeat the command",
         )
 
@@ -268,27 +275,34 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
     discard that log.
     """
     facts, applied = survey.facts, _applied_gtids(survey)
-    if must_drain(survey, channel):
+    if must_apply_relay_log_first(survey, channel):
         return  # Skip this check for now. The move repeats it once the GTID position is known.
-    if lost := gtids_beyond(facts, written_by(facts.uuid, survey.relay.executed), applied):
+    if lost := subtract_known_gtids(
+        facts, select_gtids_written_by(facts.uuid, survey.relay.executed), applied
+    ):
         # Require a new copy, because a replica skips events with its own server id and would never
         # get these transactions back.
-        raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
-    missing = gtids_beyond(facts, survey.purged, applied)
+        raise InexactRewindError(
+            f"it has lost transactions that it wrote: {abbreviate_gtid_set(lost)}"
+        )
+    missing = subtract_known_gtids(facts, survey.purged, applied)
     if channel is None:
         if missing:
-            raise InexactRewindError(f"the relay no longer has {short(missing)}, which it lacks")
+            raise InexactRewindError(
+                f"the relay no longer has {abbreviate_gtid_set(missing)}, which it lacks"
+            )
     else:
         if not facts.dialect.is_mariadb:
             missing.update(channel.seen.subtract(applied).subtract(survey.history.gtids))
         if missing:
             error = NotYetError if _is_catching_up(channel) else KingbusError
             raise error(
-                f"{facts.address} has not yet applied {short(missing)}, which the relay "
+                f"{facts.address} has not yet applied "
+                f"{abbreviate_gtid_set(missing)}, which the relay "
                 "cannot send",
                 hint="repeat the command once it has applied them",
             )
-    if stray := _unknown_position(survey):
+    if stray := _gtid_position_not_in_relay(survey):
         error = NotYetError if channel is not None and _is_catching_up(channel) else KingbusError
         raise error(
             f"{facts.address} would continue after {stray}, which is no transaction of the source",
@@ -296,7 +310,7 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
         )
 
 
-def _unknown_position(survey: Survey) -> str:
+def _gtid_position_not_in_relay(survey: Survey) -> str:
     """Return, as text, the part of a MariaDB server's GTID position that the relay would not find
     in its log.
     """
@@ -305,7 +319,8 @@ def _unknown_position(survey: Survey) -> str:
     return ",".join(
         f"{domain}-{writer}-{number}"
         for domain, (writer, number) in ends.items()
-        if domain in domains and not known.contains_gtid(key_of(domain, writer), "", number)
+        if domain in domains
+        and not known.contains_gtid(make_domain_server_key(domain, writer), "", number)
     )
 
 
@@ -322,7 +337,7 @@ def _is_catching_up(channel: Channel) -> bool:
     return channel.link.applies and not channel.link.delay
 
 
-def _filter_pairs(filters: Collection[str]) -> set[tuple[str, str]]:
+def _split_replication_filters(filters: Collection[str]) -> set[tuple[str, str]]:
     """Split filters into pairs of kind and name, so that two servers' filters can be compared."""
     pairs = (each.lower().partition("=") for each in filters)
     return {
@@ -333,4 +348,4 @@ def _filter_pairs(filters: Collection[str]) -> set[tuple[str, str]]:
 
 
 def _format_tables(tables: Collection[Table]) -> str:
-    return plain(", ".join(sorted(map(str, tables))), _NAMES_MAX)
+    return escape_and_truncate(", ".join(sorted(map(str, tables))), _NAME_LIST_CHARS_MAX)

@@ -14,33 +14,33 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
-from kingbus.procedures.adoption.checks import applier_is_blocked
+from kingbus.procedures.adoption.checks import blocked_applier_error
 from kingbus.procedures.adoption.plan import Plan
 from kingbus.procedures.adoption.probe import Route
-from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.procedures.shared import statements
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.locks import blocks_applier
+from kingbus.servers.locks import is_applier_waiting_for_lock
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
 
-DRAIN_SECONDS_MAX: Final = 30.0
-LOCK_SECONDS_MAX: Final = 5.0
+RELAY_LOG_APPLY_SECONDS_MAX: Final = 30.0
+LOCK_WAIT_SECONDS_MAX: Final = 5.0
 _POLL_SECONDS: Final = 0.03
-_LISTED: Final = (
+_FAILOVER_SOURCES_QUERY: Final = (
     "SELECT host, port, network_namespace, weight"
     " FROM performance_schema.replication_asynchronous_connection_failover"
     " WHERE channel_name = %s AND managed_name = ''"
 )
-_MANAGED: Final = (
+_MANAGED_GROUPS_QUERY: Final = (
     "SELECT managed_name, configuration"
     " FROM performance_schema.replication_asynchronous_connection_failover_managed"
     " WHERE channel_name = %s"
 )
 
 
-class Move:
+class ChannelMover:
     """Changes one server's replication channels. Each method pushes a callback onto `undo` that
     reverts its change.
     """
@@ -75,27 +75,28 @@ class Move:
         if plan.channel is None:
             return
         link = plan.channel.link
-        deadline = time.monotonic() + LOCK_SECONDS_MAX
+        deadline = time.monotonic() + LOCK_WAIT_SECONDS_MAX
         # Wait until no session blocks the applier, because STOP REPLICA would hang on that lock.
-        while blocks_applier(self._server, seconds=0):
+        while is_applier_waiting_for_lock(self._server, seconds=0):
             if time.monotonic() > deadline:
-                raise applier_is_blocked(self._server.address)
+                raise blocked_applier_error(self._server.address)
             time.sleep(10 * _POLL_SECONDS)
         self.stop(link, "IO_THREAD")
         if plan.drains:
-            self._drain(link.name)
+            self._wait_for_relay_log_applied(link.name)
         # Stop the applier only where necessary, because MySQL keeps the relay log, and with it a
         # delayed replica's backlog, only while the applier runs.
         if self._dialect.is_mariadb or not link.is_by_gtid:
             self._run_on_channel(self._dialect.stop, link.name)
 
-    def _drain(self, name: str) -> None:
-        deadline = time.monotonic() + DRAIN_SECONDS_MAX
+    def _wait_for_relay_log_applied(self, name: str) -> None:
+        deadline = time.monotonic() + RELAY_LOG_APPLY_SECONDS_MAX
         while (link := self.status(name)).read_until != link.executed_until and link.has_backlog:
             if time.monotonic() > deadline or not link.applies:
                 raise KingbusError(
                     f"{self._server.address} has not applied its relay log within "
-                    f"{DRAIN_SECONDS_MAX:g} s, which a change from file positions to GTIDs needs",
+                    f"{RELAY_LOG_APPLY_SECONDS_MAX:g} s, which a "
+                    "change from file positions to GTIDs needs",
                     hint="repeat the command once it has caught up",
                 )
             time.sleep(_POLL_SECONDS)
@@ -114,7 +115,7 @@ class Move:
         # Pause all replication channels, because MariaDB sets gtid_slave_pos only while none runs.
         with ExitStack() as resume:
             for link in (each for each in self._server.replica_status() if not each.is_stopped):
-                if link.delay or link.seconds_behind > DRAIN_SECONDS_MAX:
+                if link.delay or link.seconds_behind > RELAY_LOG_APPLY_SECONDS_MAX:
                     raise KingbusError(
                         f"the position of {self._server.address} must be set, but stopping its "
                         f"channel from {link.address} for that would discard its relay log",
@@ -135,25 +136,35 @@ class Move:
         """
         server, dialect = self._server, self._dialect
         moves = bool(group_name) and dialect.has_source_lists
-        old, halted = settings.options_of(server, name), self.status(name)
-        new = settings.to_relay(dialect, old, route.node, login, tls=route.tls, moves=moves)
-        if halted.applies and settings.FAILOVER in new:
-            self._postponed = {each: new.pop(each) for each in (settings.FAILOVER, "RETRY_COUNT")}
+        old, halted = settings.read_channel_options(server, name), self.status(name)
+        new = settings.build_relay_options(
+            dialect, old, route.node, login, tls=route.tls, moves=moves
+        )
+        if halted.applies and settings.AUTO_FAILOVER_OPTION in new:
+            self._postponed = {
+                each: new.pop(each) for each in (settings.AUTO_FAILOVER_OPTION, "RETRY_COUNT")
+            }
             # Keep retrying this node, because automatic failover is not enabled until `finish`
             # runs.
             new["RETRY_COUNT"] = "86400"
-        password = settings.password_of(server, name) if old and login else None
+        password = settings.read_channel_password(server, name) if old and login else None
         if moves:
             self._replace_source_list(halted, route, group_name)
-        server.ask(settings.change_source_statement(dialect, name, new), seconds=STOP_SECONDS_MAX)
+        server.ask(
+            settings.change_source_statement(dialect, name, new), seconds=STOP_REPLICA_SECONDS_MAX
+        )
         if not old:
-            self._undo.callback(self._perform, statements.detach_statements(dialect, [name]))
+            self._undo.callback(
+                self._execute_statements, statements.detach_statements(dialect, [name])
+            )
         elif login and password is None:
             self.is_final = True
         else:
             back = settings.restore_options(dialect, old, new, halted.executed_until)
             self._undo.callback(
-                self._point_back, halted, back | ({"PASSWORD": password} if password else {})
+                self._restore_previous_source,
+                halted,
+                back | ({"PASSWORD": password} if password else {}),
             )
         self._run_on_channel(dialect.start, name)
 
@@ -168,17 +179,20 @@ class Move:
             return False
         try:
             self._run_on_channel(self._dialect.stop, name)
-            self._perform([settings.change_source_statement(self._dialect, name, self._postponed)])
+            self._execute_statements(
+                [settings.change_source_statement(self._dialect, name, self._postponed)]
+            )
         finally:
             self._run_on_channel(self._dialect.start, name)
         return True
 
-    def _point_back(self, halted: ReplicaStatus, options: settings.Options) -> None:
+    def _restore_previous_source(self, halted: ReplicaStatus, options: settings.Options) -> None:
         dialect, name = self._dialect, halted.name
         keeps_applier = halted.applies and halted.is_by_gtid
         self._run_on_channel(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
         self._server.ask(
-            settings.change_source_statement(dialect, name, options), seconds=STOP_SECONDS_MAX
+            settings.change_source_statement(dialect, name, options),
+            seconds=STOP_REPLICA_SECONDS_MAX,
         )
 
     def _replace_source_list(self, halted: ReplicaStatus, route: Route, group_name: str) -> None:
@@ -192,8 +206,8 @@ class Move:
         # Ignore a refusal, because the MySQL user may lack the privilege to read the failover
         # lists.
         with suppress(ServerRefusedError):
-            listed = server.rows(_LISTED, (name,))
-            groups = server.rows(_MANAGED, (name,)) if halted.address else []
+            listed = server.rows(_FAILOVER_SOURCES_QUERY, (name,))
+            groups = server.rows(_MANAGED_GROUPS_QUERY, (name,)) if halted.address else []
         for host, port, namespace, weight in listed:
             source = f"{channel}, {quoted(str(host))}, {port}, {quoted(str(namespace))}"
             server.ask(f"SELECT asynchronous_connection_failover_delete_source({source})")
@@ -233,7 +247,7 @@ class Move:
                 self._run_on_channel(dialect.start if wanted else dialect.stop, before.name, thread)
 
     def _run_on_channel(self, verb: str, name: str, thread: str = "") -> None:
-        self._perform([self._dialect.on_channel(verb, name, thread)])
+        self._execute_statements([self._dialect.statement_for_channel(verb, name, thread)])
 
-    def _perform(self, sql: list[str]) -> None:
-        self._server.perform(sql, seconds=STOP_SECONDS_MAX)
+    def _execute_statements(self, sql: list[str]) -> None:
+        self._server.perform(sql, seconds=STOP_REPLICA_SECONDS_MAX)

@@ -7,21 +7,21 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.adoption.checks import check_all, must_drain
+from kingbus.procedures.adoption.checks import check_server_can_be_moved, must_apply_relay_log_first
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import OwnTransactionsError
 from kingbus.procedures.shared.channels import (
     Channel,
     Origin,
-    duplicates_of,
-    free_name,
-    main_channel,
+    choose_channel_for_source,
+    choose_unused_channel_name,
+    find_duplicate_channels,
 )
-from kingbus.procedures.shared.sets import short
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.choice import written_by
-from kingbus.state.instances import FORMER_SOURCE, Instance
+from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.instances import ROLE_FORMER_SOURCE, Instance
 
 
 class Step(Enum):
@@ -87,18 +87,20 @@ def plan(
     `entry` is the server's record, and `has_events` says whether it has enabled scheduled events.
     """
     facts = survey.facts
-    channel = main_channel(facts, survey.channels)
-    duplicates = duplicates_of(channel, facts, survey.channels, survey.history)
+    channel = choose_channel_for_source(facts, survey.channels)
+    duplicates = find_duplicate_channels(channel, facts, survey.channels, survey.history)
     is_former = _is_former_source(survey, entry, channel)
-    if is_former and (stranded := written_by(facts.uuid, survey.foreign)):
+    if is_former and (stranded := select_gtids_written_by(facts.uuid, survey.foreign)):
         raise OwnTransactionsError(
             f"{facts.address} was the source, and has transactions that no replica has: "
-            f"{short(stranded)}",
+            f"{abbreviate_gtid_set(stranded)}",
             hint=f"to see and save them: kingbus source rejoin {facts.address} --as USER",
         )
-    stays = channel is not None and not _must_be_pointed(channel, wish)
-    check_all(survey, channel, again=wish.command, may_promote=wish.may_promote, stays=stays)
-    name = channel.link.name if channel else free_name(facts, survey.channels)
+    stays = channel is not None and not _needs_change_source(channel, wish)
+    check_server_can_be_moved(
+        survey, channel, again=wish.command, may_promote=wish.may_promote, stays=stays
+    )
+    name = channel.link.name if channel else choose_unused_channel_name(facts, survey.channels)
     # Keep the user of a channel that already leads to the relay: that user may be limited to
     # certain tables, and a new user would not be.
     keeps_login = (
@@ -109,11 +111,11 @@ def plan(
     if is_former:
         changes = {Step.REJOIN: "fence it as a former source, and attach it to the relay"}
     else:
-        changes = dict(_changes(facts, channel, duplicates, name, wish))
+        changes = dict(_list_planned_changes(facts, channel, duplicates, name, wish))
     standing = "as a candidate" if wish.may_promote else "as a replica that is never promoted"
     changes[Step.RECORD] = f"record it {standing}"
     if duplicates and not is_former:
-        changes[Step.REMOVE_DUPLICATES] = f"remove {_labels(duplicates)}"
+        changes[Step.REMOVE_DUPLICATES] = f"remove {_format_channel_names(duplicates)}"
     # A replica that is never promoted may run events of its own, for example for reports.
     if has_events and not is_former and (wish.may_promote or channel is None):
         changes[Step.DISABLE_EVENTS] = "disable its scheduled events, which belong at the source"
@@ -124,20 +126,20 @@ def plan(
         duplicates=duplicates,
         tls=wish.tls if channel else {**entry.tls, **wish.tls},
         keeps_login=keeps_login,
-        drains=must_drain(survey, channel),
-        notes=tuple(_notes(survey, channel)),
+        drains=must_apply_relay_log_first(survey, channel),
+        notes=tuple(_list_operator_notes(survey, channel)),
     )
 
 
 def _is_former_source(survey: Survey, entry: Instance, channel: Channel | None) -> bool:
     """Tell whether the server has been the source, and has not been a replica since."""
     facts = survey.facts
-    if entry.identity == facts.uuid and (entry.awaits_rejoin or entry.role == FORMER_SOURCE):
+    if entry.identity == facts.uuid and (entry.awaits_rejoin or entry.role == ROLE_FORMER_SOURCE):
         return True
     return channel is None and facts.uuid in survey.relay.retired
 
 
-def _changes(
+def _list_planned_changes(
     facts: Facts,
     channel: Channel | None,
     duplicates: Sequence[Channel],
@@ -151,11 +153,11 @@ def _changes(
     if any(not each.link.is_stopped for each in duplicates):
         yield (
             Step.STOP_DUPLICATES,
-            f"stop {_labels(duplicates)}, which brings the same transactions",
+            f"stop {_format_channel_names(duplicates)}, which brings the same transactions",
         )
     if channel is None:
         yield Step.POINT, f"create {f'the channel {name!r}' if name else 'a channel'} to the relay"
-    elif _must_be_pointed(channel, wish):
+    elif _needs_change_source(channel, wish):
         link = channel.link
         kept = [f"its delay of {link.delay} s"] if link.delay else []
         kept += ["its filters"] if link.filters else []
@@ -172,7 +174,7 @@ def _stays_read_only(facts: Facts) -> bool:
     return "super_read_only" in facts.guards and is_lasting
 
 
-def _must_be_pointed(channel: Channel, wish: AdoptionRequest) -> bool:
+def _needs_change_source(channel: Channel, wish: AdoptionRequest) -> bool:
     """Tell whether a channel leads elsewhere, or reaches the relay in a way that must change."""
     if channel.origin is not Origin.RELAY:
         return True
@@ -183,11 +185,11 @@ def _must_be_pointed(channel: Channel, wish: AdoptionRequest) -> bool:
     return is_broken or is_elsewhere or has_other_tls or not link.is_by_gtid
 
 
-def _labels(channels: Sequence[Channel]) -> str:
+def _format_channel_names(channels: Sequence[Channel]) -> str:
     return " and ".join(f"its {each.label}" for each in channels)
 
 
-def _notes(survey: Survey, channel: Channel | None) -> Iterator[str]:
+def _list_operator_notes(survey: Survey, channel: Channel | None) -> Iterator[str]:
     address = survey.facts.address
     for other in (each for each in survey.channels if each.origin is Origin.UNKNOWN):
         yield (

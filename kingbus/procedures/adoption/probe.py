@@ -14,13 +14,13 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.constants import PROBE_FILE
+from kingbus.mysql.constants import LOGIN_PROBE_FILE_NAME
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
 from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
-from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.procedures.shared import relay_users, statements
-from kingbus.procedures.shared.channels import peer_of
+from kingbus.procedures.shared.channels import identify_connected_server
 from kingbus.procedures.shared.observations import PROBE_CHANNEL
 from kingbus.procedures.shared.relay import Relay
 from kingbus.security.secrets import Secret
@@ -28,18 +28,18 @@ from kingbus.servers.dialect import quoted
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
-from kingbus.source.choice.fitness import leads_to
+from kingbus.source.choice.fitness import channel_connects_to
 
 CONNECT_SECONDS_MAX: Final = 10.0
-NEW_USER_SECONDS: Final = 2.5
+NEW_USER_RETRY_SECONDS: Final = 2.5
 """How long a refused replication login is retried, because a newly created relay user may not have
 reached every cluster node yet.
 """
-ACCEPTED_SECONDS: Final = 1.5
+LOGIN_PROOF_SECONDS: Final = 1.5
 """If a connection lasts this long without an error, its user is taken to have the right to
 replicate.
 """
-_NO_FILE: Final = {"LOG_FILE": quoted(PROBE_FILE), "LOG_POS": "4"}
+_MISSING_BINLOG_OPTIONS: Final = {"LOG_FILE": quoted(LOGIN_PROBE_FILE_NAME), "LOG_POS": "4"}
 _POLL_SECONDS: Final = 0.03
 
 
@@ -101,27 +101,27 @@ class Probe:
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
                     continue
-                status = self._try(server, facts, link, route, login)
+                status = self._try_relay_login(server, facts, link, route, login)
                 if status.lacks_tls and not tls:
                     route = Route(node=node, tls={"SSL": "1"})
-                    status = self._try(server, facts, link, route, login)
-                if not (failure := self._failure(facts, status)):
+                    status = self._try_relay_login(server, facts, link, route, login)
+                if not (failure := self._describe_login_failure(facts, status)):
                     return route
                 failures.append(f"{node}: {failure}")
         raise KingbusError(
             f"{facts.address} cannot replicate from the relay at {'; nor at '.join(failures)}",
-            hint=_advice(" ".join(failures)),
+            hint=_hint_for_login_failures(" ".join(failures)),
         )
 
     def _is_at_relay(self, link: ReplicaStatus) -> bool:
-        return leads_to(link, self._relay.state().own) and not link.cannot_connect
+        return channel_connects_to(link, self._relay.state().own) and not link.cannot_connect
 
     @contextmanager
     def _login(self, facts: Facts) -> Iterator[tuple[str, str]]:
         if self._user is not None:
             yield self._user[0], self._user[1].reveal()
             return
-        prefix, advice = relay_users.PROBE, relay_users.NAME_ONE
+        prefix, advice = relay_users.PROBE_USER_PREFIX, relay_users.REPLICA_USER_OPTION_HINT
         login = self._relay.create_user(prefix, facts.server_id, otherwise=advice)
         try:
             yield login
@@ -130,7 +130,7 @@ class Probe:
             with suppress(KingbusError):
                 self._relay.drop_user(prefix, facts.server_id)
 
-    def _try(
+    def _try_relay_login(
         self,
         server: Server,
         facts: Facts,
@@ -142,26 +142,28 @@ class Probe:
         status.
         """
         if facts.has_one_channel and link is not None:
-            return self._try_in_place(server, facts, link, route, login)
+            return self._try_login_on_only_channel(server, facts, link, route, login)
         dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
-        old = settings.options_of(server, link.name) if link else {}
-        options = old | settings.to_relay(
+        old = settings.read_channel_options(server, link.name) if link else {}
+        options = old | settings.build_relay_options(
             dialect, old, route.node, login, tls=route.tls, moves=False
         )
         options |= {"USE_GTID": "no"} if dialect.is_mariadb else {"AUTO_POSITION": "0"}
         options = {name: value for name, value in options.items() if value != "''"}
-        remove_leftover(server)
+        remove_leftover_probe_channel(server)
         try:
-            server.ask(settings.change_source_statement(dialect, name, options | _NO_FILE))
-            server.ask(dialect.on_channel(dialect.start, name, "IO_THREAD"))
-            return self._watch(server, facts, name)
+            server.ask(
+                settings.change_source_statement(dialect, name, options | _MISSING_BINLOG_OPTIONS)
+            )
+            server.ask(dialect.statement_for_channel(dialect.start, name, "IO_THREAD"))
+            return self._wait_for_login_result(server, facts, name)
         finally:
             if any(each.name == name for each in server.replica_status()):
                 server.perform(
-                    statements.detach_statements(dialect, [name]), seconds=STOP_SECONDS_MAX
+                    statements.detach_statements(dialect, [name]), seconds=STOP_REPLICA_SECONDS_MAX
                 )
 
-    def _try_in_place(
+    def _try_login_on_only_channel(
         self,
         server: Server,
         facts: Facts,
@@ -174,22 +176,26 @@ class Probe:
         START SLAVE takes a login without storing it, so the stored password survives.
         """
         dialect = facts.dialect
-        old = settings.options_of(server, "")
-        new = settings.to_relay(dialect, old, route.node, None, tls=route.tls, moves=False)
+        old = settings.read_channel_options(server, "")
+        new = settings.build_relay_options(
+            dialect, old, route.node, None, tls=route.tls, moves=False
+        )
         new.pop("AUTO_POSITION", None)
         stop, start = f"{dialect.stop} IO_THREAD", f"{dialect.start} IO_THREAD"
         try:
-            server.ask(stop, seconds=STOP_SECONDS_MAX)
+            server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
             (stopped,) = server.replica_status()
             # Remember where to resume. If the applier is stopped, MySQL discards the relay log, so
             # replication must resume at the executed position.
             position = stopped.read_until if stopped.applies else stopped.executed_until
-            server.ask(dialect.change_source(new if link.is_by_gtid else new | _NO_FILE))
+            server.ask(
+                dialect.change_source(new if link.is_by_gtid else new | _MISSING_BINLOG_OPTIONS)
+            )
             try:
                 server.ask(f"{start} USER={quoted(login[0])} PASSWORD={quoted(login[1])}")
-                return self._watch(server, facts, "")
+                return self._wait_for_login_result(server, facts, "")
             finally:
-                server.ask(stop, seconds=STOP_SECONDS_MAX)
+                server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
                 server.ask(
                     dialect.change_source(settings.restore_options(dialect, old, new, position))
                 )
@@ -197,26 +203,30 @@ class Probe:
             if link.receives != "No":
                 server.ask(start)
 
-    def _watch(self, server: Server, facts: Facts, name: str) -> ReplicaStatus:
+    def _wait_for_login_result(self, server: Server, facts: Facts, name: str) -> ReplicaStatus:
         """Wait until the channel has logged in or has failed, and return its status."""
         began, logged_in_at = time.monotonic(), None
         while True:
             link = next(each for each in server.replica_status() if each.name == name)
             now = time.monotonic()
-            if link.receives == "Yes" and peer_of(link, is_mariadb=facts.dialect.is_mariadb):
+            if link.receives == "Yes" and identify_connected_server(
+                link, is_mariadb=facts.dialect.is_mariadb
+            ):
                 logged_in_at = logged_in_at or now
             is_retried = link.is_login_refused and self._user is None
-            has_failed = link.receive_error and not (is_retried and now < began + NEW_USER_SECONDS)
-            is_accepted = logged_in_at is not None and now > logged_in_at + ACCEPTED_SECONDS
+            has_failed = link.receive_error and not (
+                is_retried and now < began + NEW_USER_RETRY_SECONDS
+            )
+            is_accepted = logged_in_at is not None and now > logged_in_at + LOGIN_PROOF_SECONDS
             if has_failed or is_accepted or now > began + CONNECT_SECONDS_MAX:
                 return link
             time.sleep(_POLL_SECONDS)
 
-    def _failure(self, facts: Facts, link: ReplicaStatus) -> str:
+    def _describe_login_failure(self, facts: Facts, link: ReplicaStatus) -> str:
         """Return why a probe's status does not prove a login at this relay, or "" if the login is
         proven.
         """
-        peer = peer_of(link, is_mariadb=facts.dialect.is_mariadb)
+        peer = identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb)
         if peer and peer not in self._relay.state().own:
             return f"another server or another channel of the relay answers there ({peer})"
         if link.receive_error and not link.is_dump_refused:
@@ -224,13 +234,15 @@ class Probe:
         return "" if peer else f"no answer within {CONNECT_SECONDS_MAX:g} s"
 
 
-def remove_leftover(server: Server) -> None:
+def remove_leftover_probe_channel(server: Server) -> None:
     """Remove the temporary channel of a command that was killed."""
     names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
-    server.perform(statements.detach_statements(server.dialect(), names), seconds=STOP_SECONDS_MAX)
+    server.perform(
+        statements.detach_statements(server.dialect(), names), seconds=STOP_REPLICA_SECONDS_MAX
+    )
 
 
-def _advice(failures: str) -> str:
+def _hint_for_login_failures(failures: str) -> str:
     if "(error 2026)" in failures or "SSL" in failures or "TLS" in failures:
         return (
             "its channel keeps its TLS settings, so the listener needs a certificate (tls.server) "

@@ -17,19 +17,19 @@ from kingbus.api_types import EditInstance
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.procedures import contents, roles
-from kingbus.procedures.adoption.checks import NotYetError, check_all
-from kingbus.procedures.adoption.move import Move
+from kingbus.procedures.adoption.checks import NotYetError, check_server_can_be_moved
+from kingbus.procedures.adoption.move import ChannelMover
 from kingbus.procedures.adoption.plan import AdoptionRequest, Plan, Step, plan
-from kingbus.procedures.adoption.probe import Probe, Route, remove_leftover
+from kingbus.procedures.adoption.probe import Probe, Route, remove_leftover_probe_channel
 from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
 from kingbus.procedures.adoption.survey import Survey, Surveyor
-from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.procedures.loop import DeadlinePassedError, Loop
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin import rewind, rights
 from kingbus.procedures.rejoin.comparison import Comparison
 from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
 from kingbus.procedures.rejoin.runner import (
-    STOP_SECONDS_MAX,
+    STOP_REPLICA_SECONDS_MAX,
     Rejoin,
     RejoinOptions,
     configuration_notes,
@@ -38,7 +38,7 @@ from kingbus.procedures.rejoin.runner import (
 )
 from kingbus.procedures.shared import events, relay_users, statements
 from kingbus.procedures.shared.catching_up import catch_up
-from kingbus.procedures.shared.channels import Origin, peer_of
+from kingbus.procedures.shared.channels import Origin, identify_connected_server
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import SettingsBeforeFence, is_temporary
 from kingbus.procedures.shared.relay import Relay
@@ -47,23 +47,23 @@ from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
-from kingbus.source.choice.fitness import leads_to
-from kingbus.state.instances import INSTANCES_MAX, SEEDING, Instance
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.instances import INSTANCES_MAX, ROLE_SEEDING, Instance
 from kingbus.statements.statement import Table
-from kingbus.texts import plain, shell_word
+from kingbus.texts import escape_and_truncate, quote_shell_word
 
 CHECK_SECONDS_MAX: Final = 20.0
 """How long `instance add` repeats a failed check whose cause, such as replication lag, may pass by
 itself.
 """
 CONNECT_SECONDS_MAX: Final = 30.0
-APPLY_SECONDS: Final = 3.0
+APPLIER_WATCH_SECONDS: Final = 3.0
 """How long a newly attached replica is watched for an applier error if it commits no transaction,
 as with a delayed replica.
 """
-FORGET_SECONDS_MAX: Final = 10.0
+UNREGISTER_REPLICA_SECONDS_MAX: Final = 10.0
 READ_ONLY_TRIES: Final = 5
-TOOLS: Final = (
+THIRD_PARTY_TOOLS_NOTE: Final = (
     "pt-online-schema-change, pt-table-checksum and gh-ost must be told where replicas of the "
     "relay are: see docs/operating/tools.md"
 )
@@ -89,8 +89,8 @@ class Adoption:
         self._probe = Probe(self._relay, user=options.replica_user, listeners=options.listeners)
         self._server = options.account.at(options.address)
         self._wish = AdoptionRequest(
-            command=f"kingbus instance add {shell_word(options.address)} "
-            f"--as {shell_word(options.account.user)}",
+            command=f"kingbus instance add {quote_shell_word(options.address)} "
+            f"--as {quote_shell_word(options.account.user)}",
             may_promote=bool(options.may_promote),
             listeners=options.listeners,
             tls=options.tls,
@@ -102,9 +102,9 @@ class Adoption:
     def prove_login(self) -> None:
         """Prove that a server whose channels are about to be removed can log in at the relay."""
         with closing(self._server):
-            facts, entry = look(self._server), self._entry()
+            facts, entry = look(self._server), self._fetch_instance_record()
             own = self._relay.state().own
-            link = next((each for each in facts.links if leads_to(each, own)), None)
+            link = next((each for each in facts.links if channel_connects_to(each, own)), None)
             if link is not None or not (facts.has_one_channel and facts.links):
                 tls = self._options.tls if link else {**entry.tls, **self._options.tls}
                 self._probe.prove(self._server, facts, link, tls)
@@ -112,24 +112,24 @@ class Adoption:
     def run(self, *, is_dry: bool = False) -> None:
         """Attach and record the server. A dry run only reports the changes that it would make."""
         with closing(self._server):
-            entry = self._entry()
+            entry = self._fetch_instance_record()
             with self._explaining_refusals():
-                survey, planned = self._check(entry, is_dry=is_dry)
-                route = self._prove(survey, planned, is_dry=is_dry)
+                survey, planned = self._check_and_plan_move(entry, is_dry=is_dry)
+                route = self._verify_relay_login(survey, planned, is_dry=is_dry)
             self.notes += planned.notes
             if is_dry:
                 for change in planned.changes.values():
                     self._report(f"{self._address}: would {change}")
                 self._report("the checks have passed, and nothing was changed")
             elif Step.REJOIN in planned.changes:
-                self._rejoin(route)
+                self._rejoin_former_source(route)
             else:
                 stops = route is not None or planned.duplicates or Step.START in planned.changes
                 with receivers_paused(self._server, but=planned.name) if stops else nullcontext():
-                    self._change(survey, planned, route)
+                    self._apply_planned_changes(survey, planned, route)
 
-    def _entry(self) -> Instance:
-        return roles.entry_at(self._member, self._options.channel, self._address)
+    def _fetch_instance_record(self) -> Instance:
+        return roles.fetch_instance_by_address(self._member, self._options.channel, self._address)
 
     # -- the checks -------------------------------------------------------------------------
 
@@ -148,13 +148,13 @@ class Adoption:
                 error.args = (f"{error}. Nothing was changed",)
             raise
 
-    def _check(self, entry: Instance, *, is_dry: bool) -> tuple[Survey, Plan]:
+    def _check_and_plan_move(self, entry: Instance, *, is_dry: bool) -> tuple[Survey, Plan]:
         """Plan the move, and wait a little if running replication may remove an obstacle."""
         self._check_server(entry)
         deadline = time.monotonic() + CHECK_SECONDS_MAX
         while True:
             survey = self._surveyor.survey(self._server)
-            schedule = events.schedule_at(self._server, survey.facts)
+            schedule = events.read_scheduled_events(self._server, survey.facts)
             try:
                 planned = plan(
                     survey, entry, self._wish, has_events=bool(schedule and schedule.events)
@@ -181,18 +181,18 @@ class Adoption:
         facts = look(server)
         lock(server, waits=True)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), facts)
-        roles.check_not_in_group(facts)
+        roles.check_not_in_replication_group(facts)
         if not facts.dialect.has_channels:
             raise KingbusError(
                 f"{self._address} is older than MySQL 5.7",
                 hint="attach it by hand: kingbus replica sql --user USER --replica-version 5.6",
             )
-        check(facts, rights.ALWAYS)
-        roles.check_newcomer(member, options.channel, options.account, server, facts)
+        check(facts, rights.REQUIRED_PRIVILEGES)
+        roles.check_new_replica_can_join(member, options.channel, options.account, server, facts)
         if not entry.identity and len(roles.entries(member, options.channel)) > INSTANCES_MAX:
             hint = "kingbus instance list"
             raise KingbusError(f"{INSTANCES_MAX} instances are recorded already", hint=hint)
-        if entry.role == SEEDING:
+        if entry.role == ROLE_SEEDING:
             raise InexactRewindError("a copy to it has begun, and has not ended")
         if facts.loading:
             raise KingbusError(f"{self._address}: {facts.loading}", hint="wait until it has ended")
@@ -209,7 +209,7 @@ class Adoption:
         facts, link = survey.facts, planned.link
         if facts.filters or (link and (link.filters or link.delay)):
             return  # Skip the check, because a filtered or delayed replica is never promoted.
-        with self._source() as source:
+        with self._connect_to_source() as source:
             try:
                 self._suspects = contents.suspects(self._server, source)
             except ServerError as error:
@@ -222,23 +222,23 @@ class Adoption:
         """Let the replica catch up with the source, and refuse it if the tables that seemed to be
         missing are still missing.
         """
-        with self._source() as source:
+        with self._connect_to_source() as source:
             catch_up(self._member, self._server, look(source).executed, self._report)
             # Reconnect to the source, because the wait may have exceeded its wait_timeout.
             source.close()
-            lacking = contents.still_lacking(self._server, source, self._suspects)
+            lacking = contents.find_tables_still_missing(self._server, source, self._suspects)
         self._suspects = {}
         if lacking:
             raise _LacksTablesError(
                 f"{self._address} must never be promoted, because it lacks tables of the source, "
-                f"or their rows: {plain(', '.join(map(str, lacking)), 300)}",
+                f"or their rows: {escape_and_truncate(', '.join(map(str, lacking)), 300)}",
                 hint=f"attach it with its data as it is: {self._wish.command} --no-promote",
             )
 
-    def _source(self) -> "closing[Server]":
+    def _connect_to_source(self) -> "closing[Server]":
         return closing(self._options.account.at(self._relay.state().source, login_seconds=3.0))
 
-    def _prove(self, survey: Survey, planned: Plan, *, is_dry: bool) -> Route | None:
+    def _verify_relay_login(self, survey: Survey, planned: Plan, *, is_dry: bool) -> Route | None:
         """Prove that the server can log in at the relay, and return the route. Return None if the
         channel needs no change, or a dry run must skip the test.
         """
@@ -246,8 +246,10 @@ class Adoption:
             return None
         facts = survey.facts
         if self._options.replica_user is None and not planned.keeps_login:
-            advice = relay_users.NAME_ONE
-            self._relay.user_name(relay_users.REPLICA, facts.server_id, otherwise=advice)
+            advice = relay_users.REPLICA_USER_OPTION_HINT
+            self._relay.user_name(
+                relay_users.REPLICA_USER_PREFIX, facts.server_id, otherwise=advice
+            )
         link = planned.link
         is_receiving = any(each.receives != "No" for each in facts.links)
         if is_dry and ((link and facts.has_one_channel) or (survey.acknowledges and is_receiving)):
@@ -264,7 +266,7 @@ class Adoption:
 
     # -- the changes ------------------------------------------------------------------------
 
-    def _rejoin(self, route: Route | None) -> None:
+    def _rejoin_former_source(self, route: Route | None) -> None:
         # Close the connection to release its named lock, which the rejoin needs.
         self._server.close()
         options = replace(self._options, tls=route.tls if route else self._options.tls)
@@ -275,12 +277,12 @@ class Adoption:
             with self._marking_partial_copy():
                 self._recheck_missing_tables()
 
-    def _change(self, survey: Survey, planned: Plan, route: Route | None) -> None:
+    def _apply_planned_changes(self, survey: Survey, planned: Plan, route: Route | None) -> None:
         facts, steps, undo = survey.facts, planned.changes, ExitStack()
-        move = Move(self._server, undo)
+        move = ChannelMover(self._server, undo)
         try:
             self._server.ask("SET SESSION lock_wait_timeout = 60")
-            remove_leftover(self._server)
+            remove_leftover_probe_channel(self._server)
             if Step.SEMI_SYNC_OFF in steps:
                 self._switch_semi_sync_off(facts, undo)
             if Step.READ_ONLY in steps:
@@ -288,7 +290,7 @@ class Adoption:
             for duplicate in planned.duplicates:
                 move.stop(duplicate.link)
             if route is not None:
-                self._point(survey, planned, route, move, undo)
+                self._point_channel_at_relay(survey, planned, route, move, undo)
             elif planned.channel is not None and Step.START in steps:
                 move.start(planned.channel.link)
             self._await_replication(planned.name, facts)
@@ -305,9 +307,9 @@ class Adoption:
             raise
         if move.finish(planned.name):
             self._await_replication(planned.name, facts)
-        self._finish(facts, planned)
+        self._make_irreversible_changes(facts, planned)
 
-    def _roll_back(self, undo: ExitStack, move: Move) -> str:
+    def _roll_back(self, undo: ExitStack, move: ChannelMover) -> str:
         """Undo the changes, and return a sentence that describes the server's resulting state."""
         # Reconnect before undoing, because the failure may have interrupted a statement.
         self._server.close()
@@ -327,17 +329,19 @@ class Adoption:
         try:
             yield
         except _LacksTablesError:
-            if self._entry().identity:
+            if self._fetch_instance_record().identity:
                 self._edit({"address": self._address, "is_wiped": True})
             raise
 
     def _switch_semi_sync_off(self, facts: Facts, undo: ExitStack) -> None:
-        """Switch semi-sync off at the server until its next restart. `_finish` later makes the
-        change permanent.
+        """Switch semi-sync off at the server until its next restart. `_make_irreversible_changes`
+        later makes the change permanent.
         """
         if facts.semi_sync is not None and facts.semi_sync.is_enabled:
-            undo.callback(self._server.ask, statements.switch(facts.semi_sync, "ON"))
-            self._server.ask(statements.switch(facts.semi_sync, "OFF"))
+            undo.callback(
+                self._server.ask, statements.set_semi_sync_statement(facts.semi_sync, "ON")
+            )
+            self._server.ask(statements.set_semi_sync_statement(facts.semi_sync, "OFF"))
             self._report(f"switched semi-sync off at {self._address}")
 
     def _make_read_only(self, facts: Facts, undo: ExitStack) -> None:
@@ -368,16 +372,16 @@ class Adoption:
             hint="see SHOW PROCESSLIST there, and repeat the command once that has ended",
         )
 
-    def _point(
-        self, survey: Survey, planned: Plan, route: Route, move: Move, undo: ExitStack
+    def _point_channel_at_relay(
+        self, survey: Survey, planned: Plan, route: Route, move: ChannelMover, undo: ExitStack
     ) -> None:
         facts = survey.facts
         if planned.channel is None or planned.channel.origin is not Origin.RELAY:
-            undo.callback(self._forget, facts, move)
+            undo.callback(self._unregister_replica, facts, move)
         login = None if planned.keeps_login else self._login(facts, move, undo)
         move.halt(planned)
         if facts.dialect.is_mariadb:
-            self._take_position(survey, planned, move)
+            self._check_and_set_gtid_position(survey, planned, move)
         group_name = "" if self._options.listeners else self._relay.group_name
         move.point(planned.name, route, login, group_name=group_name)
         user = f", as {login[0]}" if login else ""
@@ -388,13 +392,13 @@ class Adoption:
                 "--listener attaches servers to a load balancer"
             )
         if planned.channel is not None and planned.channel.origin is not Origin.RELAY:
-            self.notes.append(TOOLS)
+            self.notes.append(THIRD_PARTY_TOOLS_NOTE)
 
-    def _forget(self, facts: Facts, move: Move) -> None:
+    def _unregister_replica(self, facts: Facts, move: ChannelMover) -> None:
         """Remove the replica from the relay's list after its channel was pointed back, so that the
         relay keeps no files for it.
         """
-        deadline = time.monotonic() + FORGET_SECONDS_MAX
+        deadline = time.monotonic() + UNREGISTER_REPLICA_SECONDS_MAX
         while not move.is_final and time.monotonic() < deadline:
             try:
                 self._member.api.delete_replicas(
@@ -407,22 +411,26 @@ class Adoption:
                     continue
             return
 
-    def _login(self, facts: Facts, move: Move, undo: ExitStack) -> tuple[str, str]:
+    def _login(self, facts: Facts, move: ChannelMover, undo: ExitStack) -> tuple[str, str]:
         if (named := self._options.replica_user) is not None:
             return named[0], named[1].reveal()
-        prefix, relay = relay_users.REPLICA, self._relay
-        login = relay.create_user(prefix, facts.server_id, otherwise=relay_users.NAME_ONE)
+        prefix, relay = relay_users.REPLICA_USER_PREFIX, self._relay
+        login = relay.create_user(
+            prefix, facts.server_id, otherwise=relay_users.REPLICA_USER_OPTION_HINT
+        )
 
-        def drop() -> None:
+        def drop_created_user() -> None:
             # Ignore errors during this cleanup, because the relay may be the cause of the failure.
             with suppress(KingbusError):
                 if not move.is_final:
                     relay.drop_user(prefix, facts.server_id)
 
-        undo.callback(drop)
+        undo.callback(drop_created_user)
         return login
 
-    def _take_position(self, survey: Survey, planned: Plan, move: Move) -> None:
+    def _check_and_set_gtid_position(
+        self, survey: Survey, planned: Plan, move: ChannelMover
+    ) -> None:
         """Check and set a MariaDB server's GTID position, which is exact only after the channel has
         stopped.
         """
@@ -437,8 +445,8 @@ class Adoption:
             raise KingbusError(
                 f"the upstream of {self._address} no longer reports the replica's GTID position"
             )
-        now = self._surveyor.at_position(survey, position)
-        check_all(now, channel, again=self._wish.command, may_promote=False)
+        now = self._surveyor.update_survey_position(survey, position)
+        check_server_can_be_moved(now, channel, again=self._wish.command, may_promote=False)
         move.set_position(position, frozenset(Position.of(known).last))
 
     def _await_replication(self, name: str, before: Facts) -> None:
@@ -451,17 +459,19 @@ class Adoption:
             link = next(each for each in now.links if each.name == name)
             if error := link.apply_error or (link.receives == "No" and link.receive_error):
                 raise KingbusError(f"{self._address} does not replicate from the relay: {error}")
-            is_at_relay = peer_of(link, is_mariadb=now.dialect.is_mariadb) in relay.own
+            is_at_relay = (
+                identify_connected_server(link, is_mariadb=now.dialect.is_mariadb) in relay.own
+            )
             if not (link.receives == "Yes" and is_at_relay and link.read_until[0] and link.applies):
                 return str(link.receive_error) or "the replica is still connecting"
             connected_at = connected_at or time.monotonic()
             has_applied = not now.lacks(relay.executed) or now.executed != before.executed
-            is_working = link.delay or time.monotonic() > connected_at + APPLY_SECONDS
+            is_working = link.delay or time.monotonic() > connected_at + APPLIER_WATCH_SECONDS
             return None if has_applied or is_working else "it has applied nothing yet"
 
         try:
             Loop(self._member, CONNECT_SECONDS_MAX, self._report, quiet=5.0).run(turn)
-        except TimeIsOverError as error:
+        except DeadlinePassedError as error:
             why = f"{self._address} does not replicate from the relay: {error}"
             raise KingbusError(why, hint="repeat the command") from error
 
@@ -480,18 +490,20 @@ class Adoption:
     def _edit(self, edit: EditInstance) -> None:
         self._member.api.put_instances(edit, channel=self._options.channel)
 
-    def _finish(self, before: Facts, planned: Plan) -> None:
+    def _make_irreversible_changes(self, before: Facts, planned: Plan) -> None:
         """Make the changes that cannot be undone, now that the server is attached and recorded."""
         server, dialect = self._server, before.dialect
         names = [each.link.name for each in planned.duplicates]
         names += [
             e.name for e in server.replica_status() if is_temporary(e) and e.name != planned.name
         ]
-        server.perform(statements.detach_statements(dialect, names), seconds=STOP_SECONDS_MAX)
+        server.perform(
+            statements.detach_statements(dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
+        )
         for duplicate in planned.duplicates:
             self._report(f"removed the {duplicate.label}, which brought the same transactions")
         if Step.SEMI_SYNC_OFF in planned.changes:
-            server.perform(statements.switching_off(before))
+            server.perform(statements.disable_semi_sync_statements(before))
         if Step.DISABLE_EVENTS in planned.changes:
             self._disable_events(before)
         self.notes += configuration_notes(before)
@@ -503,8 +515,8 @@ class Adoption:
         with ExitStack() as restore:
             if not facts.dialect.is_mariadb:
                 if facts.runs_events:
-                    restore.callback(server.attempt, statements.scheduler("ON"))
-                    server.ask(statements.scheduler("OFF"))
+                    restore.callback(server.attempt, statements.set_event_scheduler_statement("ON"))
+                    server.ask(statements.set_event_scheduler_statement("OFF"))
                 restore.callback(server.ask, "SET GLOBAL super_read_only = ON")
                 server.ask("SET GLOBAL super_read_only = OFF")
             failures = list(events.disable(server, facts))

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.servers.server import Server
 
 
@@ -38,18 +38,18 @@ def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None
             raise KingbusError(
                 f"{server.address} is a semi-sync replica whose applier is stopped, so pausing its "
                 "receiver would discard its relay log",
-                hint=f"run there first: {dialect.on_channel(dialect.start, link.name)}",
+                hint=f"run there first: {dialect.statement_for_channel(dialect.start, link.name)}",
             )
     with ExitStack() as resume:
         for link in running:
-            resume.callback(_resume, server, link.name)
-            stop = dialect.on_channel(dialect.stop, link.name, "IO_THREAD")
-            server.ask(stop, seconds=STOP_SECONDS_MAX)
+            resume.callback(_restart_io_thread, server, link.name)
+            stop = dialect.statement_for_channel(dialect.stop, link.name, "IO_THREAD")
+            server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
         yield
 
 
-def _resume(server: Server, name: str) -> None:
+def _restart_io_thread(server: Server, name: str) -> None:
     """Start a paused receiver, unless its channel has been removed meanwhile."""
     if any(link.name == name for link in server.replica_status()):
         dialect = server.dialect()
-        server.ask(dialect.on_channel(dialect.start, name, "IO_THREAD"))
+        server.ask(dialect.statement_for_channel(dialect.start, name, "IO_THREAD"))

@@ -9,20 +9,20 @@ from contextlib import suppress
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.servers.dialect import Dialect, quoted, tls_options
+from kingbus.servers.dialect import Dialect, quoted, tls_change_source_options
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
 
 Options = dict[str, str]
 
-FAILOVER: Final = "CONNECTION_AUTO_FAILOVER"
+AUTO_FAILOVER_OPTION: Final = "CONNECTION_AUTO_FAILOVER"
 """The CHANGE REPLICATION SOURCE option with which a channel fails over between the nodes of its
 source list.
 """
 
-_VERIFIES_BY_DEFAULT: Final = (11, 4)
-_TEXTS: Final = {
+_TLS_VERIFY_DEFAULT_VERSION: Final = (11, 4)
+_QUOTED_OPTION_COLUMNS: Final = {
     "HOST": "source_host",
     "USER": "source_user",
     "BIND": "source_bind",
@@ -30,7 +30,7 @@ _TEXTS: Final = {
     "PUBLIC_KEY_PATH": "source_public_key_path",
     "SSL_CA": "source_ssl_ca_file",
 }
-_NUMBERS: Final = {
+_UNQUOTED_OPTION_COLUMNS: Final = {
     "PORT": "source_port",
     "CONNECT_RETRY": "connect_retry",
     "RETRY_COUNT": "source_retry_count",
@@ -39,22 +39,22 @@ _NUMBERS: Final = {
     "USE_GTID": "using_gtid",
     "HEARTBEAT_PERIOD": "replica_heartbeat_period",
 }
-"""Maps the unquoted connection options to their columns in SHOW REPLICA STATUS. `_TEXTS` does the
-same for quoted options.
+"""Maps the unquoted connection options to their columns in SHOW REPLICA STATUS.
+`_QUOTED_OPTION_COLUMNS` does the same for quoted options.
 """
-_CONFIGURATION: Final = (
+_CONNECTION_CONFIG_QUERY: Final = (
     "SELECT * FROM performance_schema.replication_connection_configuration WHERE channel_name = {}"
 )
-_OF_CONFIGURATION: Final = {
+_UNQUOTED_CONFIG_COLUMNS: Final = {
     "HEARTBEAT_PERIOD": "HEARTBEAT_INTERVAL",
-    FAILOVER: "SOURCE_CONNECTION_AUTO_FAILOVER",
+    AUTO_FAILOVER_OPTION: "SOURCE_CONNECTION_AUTO_FAILOVER",
 }
-_OF_TEXT_CONFIGURATION: Final = {
+_QUOTED_CONFIG_COLUMNS: Final = {
     "COMPRESSION_ALGORITHMS": "COMPRESSION_ALGORITHM",
 }
 
 
-def options_of(server: Server, name: str) -> Options:
+def read_channel_options(server: Server, name: str) -> Options:
     """Read the options of a channel, without its password. Empty if there is no such channel."""
     dialect = server.dialect()
     for row in server.ask(dialect.status):
@@ -70,21 +70,31 @@ def options_of(server: Server, name: str) -> Options:
     }
     # Read the TLS file options even while TLS is off, because the move may switch TLS on.
     allowed = {column: "Yes" for column in row if column.endswith("_SSL_Allowed")}
-    options = tls_options(ReplicaStatus.of(row | allowed).tls) | {"SSL": str(int(bool(link.tls)))}
-    options |= {
-        option: quoted(shown[column]) for option, column in _TEXTS.items() if column in shown
+    options = tls_change_source_options(ReplicaStatus.of(row | allowed).tls) | {
+        "SSL": str(int(bool(link.tls)))
     }
-    options |= {option: shown[column] for option, column in _NUMBERS.items() if column in shown}
+    options |= {
+        option: quoted(shown[column])
+        for option, column in _QUOTED_OPTION_COLUMNS.items()
+        if column in shown
+    }
+    options |= {
+        option: shown[column]
+        for option, column in _UNQUOTED_OPTION_COLUMNS.items()
+        if column in shown
+    }
     if dialect.is_mariadb:
         options.pop("RETRY_COUNT", None)
         return options
-    for found in server.first_allowed(_CONFIGURATION.format(quoted(name))) or ():
-        options |= {o: str(found[c]) for o, c in _OF_CONFIGURATION.items() if c in found}
-        options |= {o: quoted(found[c]) for o, c in _OF_TEXT_CONFIGURATION.items() if found.get(c)}
+    for found in (
+        server.run_first_accepted_statement(_CONNECTION_CONFIG_QUERY.format(quoted(name))) or ()
+    ):
+        options |= {o: str(found[c]) for o, c in _UNQUOTED_CONFIG_COLUMNS.items() if c in found}
+        options |= {o: quoted(found[c]) for o, c in _QUOTED_CONFIG_COLUMNS.items() if found.get(c)}
     return options
 
 
-def password_of(server: Server, name: str) -> str | None:
+def read_channel_password(server: Server, name: str) -> str | None:
     """Read a channel's password as a quoted SQL string. Return None if the server does not keep the
     password in a readable table.
     """
@@ -95,7 +105,7 @@ def password_of(server: Server, name: str) -> str | None:
     return None
 
 
-def to_relay(
+def build_relay_options(
     dialect: Dialect,
     old: Mapping[str, str],
     node: Address,
@@ -110,16 +120,18 @@ def to_relay(
     settings. If `moves` is set, the channel also fails over to the relay's other nodes.
     """
     user, password = login or ("", "")
-    options = dialect.attach_options(node.host, node.port, user, password, tls=tls, moves=moves)
+    options = dialect.replication_source_options(
+        node.host, node.port, user, password, tls=tls, moves=moves
+    )
     if login is None:
         del options["USER"], options["PASSWORD"]
     if not old and dialect.is_mariadb:  # MariaDB keeps TLS options after RESET SLAVE ALL
-        has_own_defaults = dialect.version >= _VERIFIES_BY_DEFAULT
+        has_own_defaults = dialect.version >= _TLS_VERIFY_DEFAULT_VERSION
         cleared = {} if has_own_defaults else {"SSL": "0", "SSL_VERIFY_SERVER_CERT": "0"}
         options = cleared | dict.fromkeys(("SSL_CA", "SSL_CERT", "SSL_KEY"), "''") | options
     if old and dialect.has_source_lists:
-        options.setdefault(FAILOVER, "0")
-    for name in ("AUTO_POSITION", FAILOVER):
+        options.setdefault(AUTO_FAILOVER_OPTION, "0")
+    for name in ("AUTO_POSITION", AUTO_FAILOVER_OPTION):
         if name in old and old[name] == options.get(name):
             del options[name]  # setting this option would require stopping the applier
     if old.get("PUBLIC_KEY_PATH", "''") != "''":
@@ -136,8 +148,8 @@ def restore_options(
     replicates by file and position continues at `position`.
     """
     options = {name: old[name] for name in (*new, "HEARTBEAT_PERIOD") if name in old}
-    if FAILOVER in new:
-        options.setdefault(FAILOVER, "0")
+    if AUTO_FAILOVER_OPTION in new:
+        options.setdefault(AUTO_FAILOVER_OPTION, "0")
     is_by_file = old.get("USE_GTID") == "No" if dialect.is_mariadb else old["AUTO_POSITION"] == "0"
     if is_by_file and position[0]:
         options |= {"LOG_FILE": quoted(position[0]), "LOG_POS": str(position[1])}

@@ -8,20 +8,20 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, key_of, parse_gtid
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, parse_gtid
 from kingbus.procedures.adoption.semi_sync_replicas import acknowledges
-from kingbus.procedures.contents import tables_at
+from kingbus.procedures.contents import list_user_tables
 from kingbus.procedures.member import Member
-from kingbus.procedures.rejoin.sets import split_mariadb
-from kingbus.procedures.shared.channels import Channel, History, Origin, main_channel
+from kingbus.procedures.rejoin.sets import split_mariadb_gtids
+from kingbus.procedures.shared.channels import Channel, History, Origin, choose_channel_for_source
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.sets import gtids_beyond
+from kingbus.procedures.shared.sets import subtract_known_gtids
 from kingbus.procedures.shared.upstreams import (
-    LOGIN_SECONDS,
-    channels_at,
+    LOGIN_TIMEOUT_SECONDS,
+    build_source_history,
+    classify_replication_channels,
     executed_at,
-    history_of,
     place_of,
 )
 from kingbus.servers.errors import ServerError
@@ -31,7 +31,7 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account, Server
 from kingbus.statements.statement import Table
 
-RELAY_SECONDS_MAX: Final = 5.0
+RELAY_CATCH_UP_SECONDS_MAX: Final = 5.0
 """How long to wait for the relay to receive transactions that a direct replica of the source
 already has.
 """
@@ -77,23 +77,23 @@ class Surveyor:
     def survey(self, server: Server) -> Survey:
         facts, executed = look(server), executed_at(server)
         relay = self._relay.state()
-        with closing(self._account.at(relay.source, seconds=LOGIN_SECONDS)) as source:
-            has_source, known, place = self._ask_source(source, relay)
-            history = history_of(relay, known, place)
-            channels = tuple(channels_at(server, facts, self._account, history))
+        with closing(self._account.at(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)) as source:
+            has_source, known, place = self._read_source_gtids(source, relay)
+            history = build_source_history(relay, known, place)
+            channels = tuple(classify_replication_channels(server, facts, self._account, history))
             is_indirect = any(each.origin is Origin.INDIRECT for each in channels)
             source_tables = None
             if has_source and is_indirect:
                 with suppress(ServerError):
-                    source_tables = frozenset(tables_at(source))
-        kept, position = main_channel(facts, channels), None
+                    source_tables = frozenset(list_user_tables(source))
+        kept, position = choose_channel_for_source(facts, channels), None
         had = facts.executed.union(kept.seen) if kept else facts.executed.copy()
         if facts.dialect.is_mariadb:
             position = self.position(server, kept.link if kept else None, known)
             had.update(GtidSet.parse(str(position or "")))
         # The server may have received transactions from the source a moment before the relay, so
         # wait for the relay.
-        relay = self._await_relay(facts, had.only(known.uuids()), relay)
+        relay = self._wait_until_relay_has_gtids(facts, had.only(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
         purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
         known = known.union(relay.executed.subtract(relay.given_up))
@@ -101,7 +101,9 @@ class Surveyor:
         foreign = executed.subtract(known)
         if is_mariadb:
             server_id = facts.server_id
-            foreign = split_mariadb(executed, known, purged=relay.purged, server_id=server_id).own
+            foreign = split_mariadb_gtids(
+                executed, known, purged=relay.purged, server_id=server_id
+            ).own
         return Survey(
             facts=facts,
             relay=relay,
@@ -112,15 +114,15 @@ class Surveyor:
             position=position,
             acknowledges=acknowledges(server),
             is_strict=is_mariadb and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
-            tables=frozenset(tables_at(server)) if source_tables is not None else None,
+            tables=frozenset(list_user_tables(server)) if source_tables is not None else None,
             source_tables=source_tables,
         )
 
-    def at_position(self, survey: Survey, position: Position) -> Survey:
+    def update_survey_position(self, survey: Survey, position: Position) -> Survey:
         """Return the survey updated to the GTID position at which a MariaDB replica has stopped
         since.
         """
-        relay = self._await_relay(
+        relay = self._wait_until_relay_has_gtids(
             survey.facts,
             GtidSet.parse(str(position)).only(survey.history.gtids.uuids()),
             self._relay.state(),
@@ -128,7 +130,7 @@ class Surveyor:
         history = replace(survey.history, gtids=survey.history.gtids.union(relay.executed))
         return replace(survey, position=position, relay=relay, history=history)
 
-    def _ask_source(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
+    def _read_source_gtids(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
         """Return whether the source answers, the union of its GTIDs and the relay's, and the
         source's own host name and port.
         """
@@ -138,10 +140,12 @@ class Surveyor:
         except ServerError:
             return False, known, ""
 
-    def _await_relay(self, facts: Facts, gtids: GtidSet, relay: RelayState) -> RelayState:
+    def _wait_until_relay_has_gtids(
+        self, facts: Facts, gtids: GtidSet, relay: RelayState
+    ) -> RelayState:
         """Wait a moment until the relay has these transactions of its source."""
-        deadline = time.monotonic() + RELAY_SECONDS_MAX
-        while gtids_beyond(facts, gtids, relay.executed) and time.monotonic() < deadline:
+        deadline = time.monotonic() + RELAY_CATCH_UP_SECONDS_MAX
+        while subtract_known_gtids(facts, gtids, relay.executed) and time.monotonic() < deadline:
             if relay.status != "running":
                 break
             time.sleep(_POLL_SECONDS)
@@ -155,12 +159,12 @@ class Surveyor:
 
         `link` is the server's channel for the source's transactions, if it has such a channel.
         """
-        applied, with_log = _mariadb_positions(server, known)
+        applied, with_log = _read_mariadb_gtid_positions(server, known)
         if link is not None and not link.is_by_gtid:
-            return self._position_by_file(link, applied, known)
+            return self._convert_file_position_to_gtid(link, applied, known)
         return with_log if link is None or link.counts_own_writes else applied
 
-    def _position_by_file(
+    def _convert_file_position_to_gtid(
         self, link: ReplicaStatus, applied: Position, known: GtidSet
     ) -> Position | None:
         """Ask a channel's upstream server to convert the channel's file position to a GTID
@@ -171,7 +175,7 @@ class Surveyor:
         """
         with (
             suppress(ServerError),
-            closing(self._account.at(link.address, seconds=LOGIN_SECONDS)) as upstream,
+            closing(self._account.at(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as upstream,
         ):
             query = "SELECT BINLOG_GTID_POS(%s, %s), @@GLOBAL.server_id"
             found, server_id = upstream.rows(query, link.executed_until, seconds=60.0)[0]
@@ -182,7 +186,7 @@ class Surveyor:
         return None
 
 
-def _mariadb_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
+def _read_mariadb_gtid_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
     """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
 
     A former primary or a restored backup has more in its binary log than it has applied. Only the
@@ -192,6 +196,7 @@ def _mariadb_positions(server: Server, known: GtidSet) -> tuple[Position, Positi
     logged = [
         text
         for text in state.split(",")
-        if (gtid := parse_gtid(text)) and known.contains_gtid(key_of(*gtid[:2]), "", gtid[2])
+        if (gtid := parse_gtid(text))
+        and known.contains_gtid(make_domain_server_key(*gtid[:2]), "", gtid[2])
     ]
     return Position.parse(applied), Position.parse(",".join([applied, *logged]))

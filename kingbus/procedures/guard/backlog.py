@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.servers.facts import Facts
 
-MEASURE_SECONDS: Final = 5.0
+APPLY_RATE_WINDOW_SECONDS: Final = 5.0
 """The length of the window over which a lagging replica's rate of applying transactions is
 measured.
 """
@@ -32,20 +32,20 @@ class Backlog:
         received = facts.executed.copy()
         for link in facts.links:
             received.update(link.received or GtidSet())
-        applied, samples = _size(facts, facts.executed), self._applied
-        if not (waiting := _size(facts, received) - applied):
+        applied, samples = _count_transactions(facts, facts.executed), self._applied
+        if not (waiting := _count_transactions(facts, received) - applied):
             samples.clear()
             return 0
         samples.append((now, applied))
-        while len(samples) > 2 and now - samples[1][0] >= MEASURE_SECONDS:
+        while len(samples) > 2 and now - samples[1][0] >= APPLY_RATE_WINDOW_SECONDS:
             samples.popleft()
         since, before = samples[0]
-        if now - since < MEASURE_SECONDS or applied <= before:
+        if now - since < APPLY_RATE_WINDOW_SECONDS or applied <= before:
             return 0
         return round(waiting * (now - since) / (applied - before))
 
 
-def _size(facts: Facts, gtids: GtidSet) -> int:
+def _count_transactions(facts: Facts, gtids: GtidSet) -> int:
     if facts.dialect.is_mariadb:
         return sum(number for _, number in Position.of(gtids).last.values())
     return gtids.count()

@@ -13,7 +13,7 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ExplainChoice
 from kingbus.procedures.member import Member
 
-REPEAT_SECONDS: Final = 1.0
+RESEND_INTERVAL_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 30.0
 """The timeout for sending the reasons. It is long because a timeout could make the API client,
 which the promotion shares, switch to another member.
@@ -21,7 +21,7 @@ which the promotion shares, switch to another member.
 
 
 @contextmanager
-def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[None]:
+def reporting_candidate_choice(member: Member, channel: str, body: ExplainChoice) -> Iterator[None]:
     """Send the reasons for a guard's choice to the leader from a background thread, every second
     while the block runs and once afterwards.
 
@@ -31,9 +31,9 @@ def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[No
     ended = threading.Event()
 
     def repeat() -> None:
-        while _send(member, channel, body):
-            if ended.wait(REPEAT_SECONDS):
-                _send(member, channel, body)
+        while _send_choice_reasons(member, channel, body):
+            if ended.wait(RESEND_INTERVAL_SECONDS):
+                _send_choice_reasons(member, channel, body)
                 return
 
     threading.Thread(target=repeat, daemon=True).start()
@@ -43,7 +43,7 @@ def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[No
         ended.set()
 
 
-def _send(member: Member, channel: str, body: ExplainChoice) -> bool:
+def _send_choice_reasons(member: Member, channel: str, body: ExplainChoice) -> bool:
     """Send the reasons for choosing a failover candidate to the cluster once. Return False if the
     node or the leader runs a version that does not accept them.
     """

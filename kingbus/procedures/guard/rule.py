@@ -12,14 +12,20 @@ from typing import Final
 
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.shared import read_only, relay_users
-from kingbus.procedures.shared.sets import gtids_beyond
+from kingbus.procedures.shared.sets import subtract_known_gtids
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import unsafe_settings
-from kingbus.source.choice.fitness import Judgement, leads_to, ranked
-from kingbus.state.choice import written_by_others
-from kingbus.state.instances import FORMER_SOURCE, SEEDING, SOURCE, Instance
-from kingbus.state.promotion import BEGUN, CALLING_OFF, OPEN, SWITCHED, cool_down_text
+from kingbus.source.choice.fitness import Judgement, channel_connects_to, rank_for_failover
+from kingbus.state.choice import count_gtids_of_other_servers
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.promotion import (
+    OPEN,
+    PROMOTION_BEGUN,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_SWITCHED,
+    cool_down_text,
+)
 
 BACKLOG_SECONDS_MAX: Final = 30
 
@@ -71,15 +77,15 @@ def decide(
 
     if view.get("maintenance_until"):
         return Action(Do.WATCH, why=obstacle if is_lost else "")
-    if state == SWITCHED and not is_lost and begun not in failed:
+    if state == PROMOTION_SWITCHED and not is_lost and begun not in failed:
         return Action(Do.PROMOTE, begun)
     # Promote another replica if the relay has switched to a candidate that died or cannot be made
     # writable.
-    if state == SWITCHED and ready:
+    if state == PROMOTION_SWITCHED and ready:
         return Action(Do.PROMOTE, ready[0])
-    if state == BEGUN and is_lost and begun in ready:
+    if state == PROMOTION_BEGUN and is_lost and begun in ready:
         return Action(Do.PROMOTE, begun)
-    if state == CALLING_OFF or (state == BEGUN and view["reach"] != "unknown"):
+    if state == PROMOTION_CALLING_OFF or (state == PROMOTION_BEGUN and view["reach"] != "unknown"):
         # Cancel the unfinished promotion. The attempt is refused if a command is still running that
         # promotion.
         return Action(Do.CALL_OFF)
@@ -103,7 +109,7 @@ def choose(
         return [], view["obstacle"]
     if since is not None and since < cool_down:
         return [], cool_down_text(cool_down)
-    others = ranked([each for each in judgements if each.address != view["source"]])
+    others = rank_for_failover([each for each in judgements if each.address != view["source"]])
     if fit := [each.address for each in others if each.is_promotable]:
         return fit, ""
     alone = "the only candidate is the source (`kingbus instance add HOST:PORT --as USER`)"
@@ -145,16 +151,16 @@ def tend(
     # Leave the server alone if its UUID shows that a different server now has this address.
     if entry.identity not in {"", facts.uuid}:
         return Do.WATCH
-    if entry.role == SEEDING or entry.is_wiped or facts.is_in_group:
+    if entry.role == ROLE_SEEDING or entry.is_wiped or facts.is_in_group:
         return Do.WATCH
     is_promoting = record is not None and record["state"] in OPEN
     if record and is_promoting and entry.address in {view["source"], record["candidate"]}:
         return Do.WATCH
-    if entry.role == SOURCE:
+    if entry.role == ROLE_SOURCE:
         do = _decide_for_source(view, entry, facts) if entry.address == view["source"] else Do.WATCH
     elif entry.awaits_rejoin and not entry.held:
         do = _decide_for_lost_source(entry, facts)
-    elif before is not None and _was_reset(before, facts):
+    elif before is not None and _were_gtids_reset(before, facts):
         do = Do.NOTE_WIPE
     elif facts.loading:
         do = Do.WATCH
@@ -162,8 +168,10 @@ def tend(
         do = _decide_for_replica(entry, facts, ours)
         # Move a replica only while the source is healthy, so that the move cannot delay a failover.
         may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
-        links = [link for link in stuck_links(facts) if link.address != view["source"]]
-        if do is Do.WATCH and may_move and any(leads_to(link, ours) for link in links):
+        links = [
+            link for link in list_unreachable_channels(facts) if link.address != view["source"]
+        ]
+        if do is Do.WATCH and may_move and any(channel_connects_to(link, ours) for link in links):
             do = Do.MOVE
     if view.get("maintenance_until") and do not in {Do.NOTE_START, Do.NOTE_WIPE}:
         return Do.WATCH
@@ -224,18 +232,18 @@ def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> 
     """Choose the guard's next step for a replica, or for a former source that is not rejoined
     automatically.
     """
-    links = [link for link in facts.links if leads_to(link, ours)]
-    is_former = entry.role == FORMER_SOURCE
+    links = [link for link in facts.links if channel_connects_to(link, ours)]
+    is_former = entry.role == ROLE_FORMER_SOURCE
     has_restarted = entry.started not in {0, facts.started}
     if not links and not is_former:
-        is_empty = not written_by_others(facts.uuid, facts.executed)
+        is_empty = not count_gtids_of_other_servers(facts.uuid, facts.executed)
         return Do.NOTE_WIPE if has_restarted and is_empty else Do.WATCH
     if has_restarted and facts.is_writable and "read_only" not in facts.set_by_hand:
         return Do.FENCE
     if links and not entry.held:
         # With semi-sync on, the applier waits for acknowledgements that nobody sends. The setting
         # comes from a source's option file, or from a call-off that could not reach the candidate.
-        if facts.semi_sync and facts.semi_sync.lacks_acknowledger:
+        if facts.semi_sync and facts.semi_sync.lacks_semi_sync_replicas:
             return Do.REJOIN
         if has_restarted and all(link.is_stopped for link in links):
             return Do.REJOIN
@@ -245,7 +253,7 @@ def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> 
     return Do.WATCH if facts.started == entry.started else Do.NOTE_START
 
 
-def stuck_links(facts: Facts) -> list[ReplicaStatus]:
+def list_unreachable_channels(facts: Facts) -> list[ReplicaStatus]:
     """List the running channels that cannot reach their only source address, and can safely be
     moved to another node now.
     """
@@ -260,7 +268,7 @@ def stuck_links(facts: Facts) -> list[ReplicaStatus]:
     ]
 
 
-def _was_reset(before: Facts, facts: Facts) -> bool:
+def _were_gtids_reset(before: Facts, facts: Facts) -> bool:
     """Return whether a running server's GTIDs were reset or set by hand, as happens when a dump is
     loaded.
     """
@@ -268,8 +276,10 @@ def _was_reset(before: Facts, facts: Facts) -> bool:
         return False
     # GTIDs have disappeared. Count that as a reset only if other servers' GTIDs are gone too,
     # because a rewind removes only the server's own.
-    if gtids_beyond(facts, before.executed, facts.executed):
-        had, has = (written_by_others(each.uuid, each.executed) for each in (before, facts))
+    if subtract_known_gtids(facts, before.executed, facts.executed):
+        had, has = (
+            count_gtids_of_other_servers(each.uuid, each.executed) for each in (before, facts)
+        )
         return has < had or not facts.executed
     # Loading a dump resets and sets the GTIDs in quick succession, so no poll may have seen them
     # missing.

@@ -14,11 +14,11 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
-from kingbus.procedures.guard.explanation import explaining
+from kingbus.procedures.guard.explanation import reporting_candidate_choice
 from kingbus.procedures.guard.rule import Action, Do
-from kingbus.procedures.guard.steps import Steps, is_recorded
+from kingbus.procedures.guard.steps import GuardStepExecutor, is_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.procedures.guard.watcher import LOOK_SECONDS, Watcher
+from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, Watcher
 from kingbus.procedures.member import Member, should_retry
 from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
@@ -26,17 +26,17 @@ from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.servers.login_policy import UnapprovedAddressError
 from kingbus.source.choice.fitness import Judgement
-from kingbus.source.choice.reasons import reasons_for
-from kingbus.state.approvals import approve_command
-from kingbus.state.instances import FORMER_SOURCE, SOURCE, Instance
+from kingbus.source.choice.reasons import explain_candidate_choice
+from kingbus.state.approvals import format_approve_command
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, Instance
 from kingbus.state.promotion import OPEN
-from kingbus.texts import plain, without_backticks
+from kingbus.texts import escape_and_truncate, without_backticks
 
 REPORT_SECONDS: Final = 0.2
 ANSWER_SECONDS_MAX: Final = 3.0
 RETRY_SECONDS: Final = 5.0
 """The pause before a candidate whose promotion has failed is tried again."""
-_NOT_ALLOWED: Final = frozenset({400, 401, 403, 404, 405})
+_REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +103,7 @@ class Guard:
                 self._turn()
                 time.sleep(REPORT_SECONDS)
         except KeyboardInterrupt:
-            self._leave()
+            self._announce_guard_shutdown()
         else:
             raise self._crash
         finally:
@@ -111,10 +111,12 @@ class Guard:
 
     def _turn(self) -> None:
         try:
-            view = self._with_testimony(self._with_approval(self._ask()))
+            view = self._add_unsafe_commits_obstacle(
+                self._add_unapproved_source_obstacle(self._ask())
+            )
             self._follow(view)
             self._say("relay", "")
-            candidate, why = self._readiness(view)
+            candidate, why = self._assess_failover_readiness(view)
             ready = (
                 f"would not fail over: {without_backticks(why)}"
                 if why
@@ -128,36 +130,36 @@ class Guard:
                 with suppress(AdminApiError):
                     self._set_guard_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
-            judgements = self._judgements(view)
+            judgements = self._judge_candidates(view)
             action = rule.decide(
                 view,
                 judgements,
                 cool_down=self._options.cool_down,
-                is_patient=self._lost_seconds(view) < self._options.patience,
+                is_patient=self._seconds_since_source_lost(view) < self._options.patience,
                 failed=failed,
             )
             self._idle_until = time.monotonic() + ANSWER_SECONDS_MAX
             if action.do is Do.PROMOTE and action.target != view["source"]:
-                reasons = self._reasons(action.target, view, judgements, failed)
-                with explaining(self._member, self._channel, reasons):
+                reasons = self._build_choice_explanation(action.target, view, judgements, failed)
+                with reporting_candidate_choice(self._member, self._channel, reasons):
                     self._perform(action, view)
             else:
                 self._perform(action, view)
         except ConcurrentPromotionError as error:
             self._say("action", str(error))
         except AdminApiError as error:
-            if self._view is None and error.status in _NOT_ALLOWED:
+            if self._view is None and error.status in _REJECTED_HTTP_STATUSES:
                 raise
             # Restart the timer of the source's outage, because the source may return while this
             # guard cannot reach the relay.
             self._lost = None
             self._say("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
-            if error.status in _NOT_ALLOWED or not should_retry(self._member, error):
-                time.sleep(LOOK_SECONDS)
+            if error.status in _REJECTED_HTTP_STATUSES or not should_retry(self._member, error):
+                time.sleep(POLL_INTERVAL_SECONDS)
         except KingbusError as error:
             self._say("action", error.explain())
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
     def _check_address(self, address: str) -> None:
         """Raise UnapprovedAddressError unless this guard may log in at `address`. Any thread may
@@ -166,7 +168,7 @@ class Guard:
         if self._view is None or not self._is_approved(self._view, address):
             raise UnapprovedAddressError(
                 f"the guard does not log in at {address}, which no administrator has approved",
-                hint=approve_command(address),
+                hint=format_approve_command(address),
             )
 
     def _is_approved(self, view: GuardViewData, address: str) -> bool:
@@ -180,7 +182,7 @@ class Guard:
                 approved += [each["address"] for each in record["fenced"]]
         return address in approved or address in self._options.candidates
 
-    def _with_approval(self, view: GuardViewData) -> GuardViewData:
+    def _add_unapproved_source_obstacle(self, view: GuardViewData) -> GuardViewData:
         """Return the leader's view of the cluster, marked as unable to fail over if no
         administrator has approved the source's address. The guard could not log in there to make
         the source read-only.
@@ -188,10 +190,13 @@ class Guard:
         source = view["source"]
         if view["obstacle"] or not source or self._is_approved(view, source):
             return view
-        why = f"no administrator has approved the source's address (`{approve_command(source)}`)"
+        why = (
+            "no administrator has approved the source's address "
+            f"(`{format_approve_command(source)}`)"
+        )
         return view | {"obstacle": why}
 
-    def _with_testimony(self, view: GuardViewData) -> GuardViewData:
+    def _add_unsafe_commits_obstacle(self, view: GuardViewData) -> GuardViewData:
         """Warn the relay if this guard has seen that the source may have committed without
         semi-sync; see `witness`.
 
@@ -229,7 +234,7 @@ class Guard:
         except AdminApiError as error:
             # A leader of version 0.4.0 cannot store the reason, but checks semi-sync itself once it
             # reaches the source.
-            is_too_old = error.status in _NOT_ALLOWED or error.code == NO_SUCH_OPERATION
+            is_too_old = error.status in _REJECTED_HTTP_STATUSES or error.code == NO_SUCH_OPERATION
             if not (is_too_old and view["reach"] == "heard"):
                 return
         self._testimony.change(source, lambda each: each.settled(now))
@@ -256,10 +261,15 @@ class Guard:
             if entry.address not in self._watchers:
                 options = replace(self._options.rejoin, address=entry.address)
                 watcher = Watcher(
-                    Steps(self._member, options, self._may_act, self._report), self._testimony
+                    GuardStepExecutor(
+                        self._member, options, self._is_view_safe_to_act_on, self._report
+                    ),
+                    self._testimony,
                 )
                 self._watchers[entry.address] = watcher
-                threading.Thread(target=self._watch, args=(watcher,), daemon=True).start()
+                threading.Thread(
+                    target=self._run_watcher_thread, args=(watcher,), daemon=True
+                ).start()
         permitted = {each["address"] for each in view.get("instances", ()) if each["may_promote"]}
         self._unrecorded = [each for each in self._unrecorded if each not in permitted]
         if not view.get("keeps_instances") or self._said.get("record"):
@@ -272,7 +282,7 @@ class Guard:
                     seconds=ANSWER_SECONDS_MAX,
                 )
         except AdminApiError as error:
-            if error.status in _NOT_ALLOWED:
+            if error.status in _REJECTED_HTTP_STATUSES:
                 self._say("record", f"the candidates are not recorded: {error.explain()}")
 
     def _entries(self, view: GuardViewData) -> dict[str, Instance]:
@@ -282,9 +292,9 @@ class Guard:
         found = {each["address"]: Instance.of(each) for each in view.get("instances", ())}
         for address in view["awaiting_rejoin"]:
             found.setdefault(
-                address, Instance(address=address, role=FORMER_SOURCE, awaits_rejoin=True)
+                address, Instance(address=address, role=ROLE_FORMER_SOURCE, awaits_rejoin=True)
             )
-        found.setdefault(view["source"], Instance(address=view["source"], role=SOURCE))
+        found.setdefault(view["source"], Instance(address=view["source"], role=ROLE_SOURCE))
         for address in self._unrecorded:
             found[address] = replace(
                 found.get(address, Instance(address=address)), may_promote=True
@@ -292,7 +302,7 @@ class Guard:
         found.pop("", None)
         return found
 
-    def _watch(self, watcher: Watcher) -> None:
+    def _run_watcher_thread(self, watcher: Watcher) -> None:
         """Run one watcher in its own thread. An unexpected exception in this thread ends the
         guard.
         """
@@ -302,7 +312,7 @@ class Guard:
                 if (entry := self._entries(view).get(watcher.server.address)) is None:
                     watcher.server.close()
                     continue
-                news = entry, view["reach"] if entry.role == SOURCE else view["source"]
+                news = entry, view["reach"] if entry.role == ROLE_SOURCE else view["source"]
                 if news != last or time.monotonic() >= due_at:
                     if not is_recorded(view, entry):
                         entry = replace(entry, started=watcher.steps.started)
@@ -315,7 +325,7 @@ class Guard:
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
-    def _may_act(self, view: GuardViewData) -> bool:
+    def _is_view_safe_to_act_on(self, view: GuardViewData) -> bool:
         """Return whether a watcher may act on `view`: the leader must have just confirmed the view,
         and this guard must not be promoting.
         """
@@ -325,7 +335,7 @@ class Guard:
         is_current = is_same and self._entries(latest) == self._entries(view)
         return is_current and time.monotonic() < self._idle_until
 
-    def _lost_seconds(self, view: GuardViewData) -> float:
+    def _seconds_since_source_lost(self, view: GuardViewData) -> float:
         if view["reach"] in {"heard", "reached"} or (
             self._lost and self._lost[0] != view["source"]
         ):
@@ -334,7 +344,7 @@ class Guard:
             self._lost = view["source"], time.monotonic()
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
-    def _judgements(self, view: GuardViewData) -> list[Judgement]:
+    def _judge_candidates(self, view: GuardViewData) -> list[Judgement]:
         """Judge whether each known database server could be promoted, and return the results in
         order of preference.
         """
@@ -348,9 +358,9 @@ class Guard:
     def _ask(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
         if self._view is not None:
-            candidate, why = self._readiness(self._view)
+            candidate, why = self._assess_failover_readiness(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
-            body["obstacle"] = plain(why, 3000)
+            body["obstacle"] = escape_and_truncate(why, 3000)
             # Send the servers' observed state only to a leader that accepts it, which version 0.3.0
             # does not.
             if "instances" in self._view and not self._said.get("relay"):
@@ -364,13 +374,13 @@ class Guard:
             body, channel=self._channel, seconds=ANSWER_SECONDS_MAX
         )
 
-    def _readiness(self, view: GuardViewData) -> tuple[str, str]:
+    def _assess_failover_readiness(self, view: GuardViewData) -> tuple[str, str]:
         """Return the candidate that would be promoted now, or else "" and the obstacle to a
         failover.
         """
-        return rule.readiness(view, self._judgements(view), cool_down=self._options.cool_down)
+        return rule.readiness(view, self._judge_candidates(view), cool_down=self._options.cool_down)
 
-    def _reasons(
+    def _build_choice_explanation(
         self, chosen: str, view: GuardViewData, judged: Sequence[Judgement], failed: Sequence[str]
     ) -> ExplainChoice:
         """Build the request that tells the leader why `chosen` was preferred to the other
@@ -381,7 +391,7 @@ class Guard:
         if named := self._options.candidates:
             unnamed = [each.address for each in others if each.address not in named]
             excluded |= dict.fromkeys(unnamed, "the guard's --candidate options do not name it")
-        reasons = reasons_for(chosen, others, excluded)
+        reasons = explain_candidate_choice(chosen, others, excluded)
         return {"candidate": chosen, "replaces": view["source"], "reasons": reasons}
 
     def _perform(self, action: Action, view: GuardViewData) -> None:
@@ -392,7 +402,7 @@ class Guard:
                 notes = call_off(
                     self._member, self._channel, self._account, self._report, only_if_abandoned=True
                 )
-                self._show(notes)
+                self._report_notes(notes)
             case Do.WATCH:
                 self._say("loss", "")
                 kept = (
@@ -420,21 +430,24 @@ class Guard:
         except ConcurrentPromotionError:
             # A competing promotion would be in the log by now, so a slow step must be holding the
             # candidate's lock. Try another candidate.
-            if not is_begun and self._lost_seconds(view) > self._options.patience + RETRY_SECONDS:
-                self._failed[address] = time.monotonic() + LOOK_SECONDS
+            if (
+                not is_begun
+                and self._seconds_since_source_lost(view) > self._options.patience + RETRY_SECONDS
+            ):
+                self._failed[address] = time.monotonic() + POLL_INTERVAL_SECONDS
             raise
         except KingbusError as error:
             self._failed[address] = time.monotonic() + RETRY_SECONDS
             self._watchers[address].is_doubted = True
             self._report(f"{address} is not promoted: {error.explain()}")
-            self._show(promotion.notes)
+            self._report_notes(promotion.notes)
             return
         self._report(f"promoted {address}")
-        self._show(promotion.notes)
+        self._report_notes(promotion.notes)
         # Run the hook in a thread, so that a hanging hook does not keep the guard from watching.
         threading.Thread(target=self._options.promoted, args=(address,), daemon=True).start()
 
-    def _show(self, notes: Sequence[str]) -> None:
+    def _report_notes(self, notes: Sequence[str]) -> None:
         for note in notes:
             self._report(f"note: {note}")
 
@@ -449,7 +462,7 @@ class Guard:
             {"is_guarded": is_guarded}, channel=self._channel, seconds=ANSWER_SECONDS_MAX
         )
 
-    def _leave(self) -> None:
+    def _announce_guard_shutdown(self) -> None:
         """Tell the leader that this guard is stopping. If no guard remains, tell the cluster to
         stop expecting a guard.
         """

@@ -12,26 +12,26 @@ from typing import Any, Final, cast
 from kingbus.api_types import EditInstance, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures import attachment, semi_sync
-from kingbus.procedures.guard.rule import Do, stuck_links, tend
+from kingbus.procedures.guard.rule import Do, list_unreachable_channels, tend
 from kingbus.procedures.member import Member
 from kingbus.procedures.promotion.call_off import LOCK
 from kingbus.procedures.rejoin.errors import MaybeConfirmedError, RebuildError
-from kingbus.procedures.rejoin.runner import LOCK as REJOIN_LOCK
-from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX, Rejoin, RejoinOptions, fence
+from kingbus.procedures.rejoin.runner import REJOIN_LOCK_NAME as REJOIN_LOCK
+from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX, Rejoin, RejoinOptions, fence
 from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.observations import ConcurrentPromotionError, PromotionError
-from kingbus.procedures.shared.old_source import OldSource, in_background
-from kingbus.procedures.shared.record import schedule_body, schedule_of
+from kingbus.procedures.shared.old_source import OldSource, run_in_daemon_thread
+from kingbus.procedures.shared.record import parse_event_schedule, serialize_event_schedule
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.server import LOCK_SECONDS, Server
-from kingbus.state.instances import SOURCE, Instance
+from kingbus.servers.server import NAMED_LOCK_TIMEOUT_SECONDS, Server
+from kingbus.state.instances import ROLE_SOURCE, Instance
 from kingbus.state.promotion import OPEN
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 RETRY_SECONDS_MAX: Final = 15.0
-MOVE_SECONDS: Final = 5.0
+REPLICA_MOVE_PAUSE_SECONDS: Final = 5.0
 """The pause before the guard points a replica at yet another relay node, since the replica may be
 unable to reach any node.
 """
@@ -53,15 +53,15 @@ def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
     """Run `work` while keeping the session that holds the server's named lock from timing out.
     `work` uses other sessions.
     """
-    done = in_background(work)
+    done = run_in_daemon_thread(work)
     # Ignore a lost session. A rewind kills the session, but no promotion runs during a rewind.
     with suppress(KingbusError):
-        while not wait([done], timeout=LOCK_SECONDS / 3).done:
+        while not wait([done], timeout=NAMED_LOCK_TIMEOUT_SECONDS / 3).done:
             server.rows("SELECT 1")
     done.result()
 
 
-class Steps:
+class GuardStepExecutor:
     """Performs the failover guard's actions on one database server, in one thread. `may_act` says
     whether the cluster state behind an action is still current.
     """
@@ -94,7 +94,7 @@ class Steps:
         if do is Do.WATCH or time.monotonic() < self._retry_at or not self.may_act(view):
             return False
         try:
-            self._perform(do, view, entry, facts)
+            self._perform_step(do, view, entry, facts)
         except (ServerLostError, ConcurrentPromotionError):
             return False
         except KingbusError as error:
@@ -109,34 +109,37 @@ class Steps:
             return False
         self._failure = None, ""
         if do is Do.MOVE:
-            self._failure, self._retry_at = (attempt, ""), time.monotonic() + MOVE_SECONDS
+            self._failure, self._retry_at = (
+                (attempt, ""),
+                time.monotonic() + REPLICA_MOVE_PAUSE_SECONDS,
+            )
         return True
 
-    def _perform(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> None:
+    def _perform_step(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> None:
         if do is Do.NOTE_START:
-            self._note(view, entry, identity=facts.uuid, started=facts.started)
+            self._update_instance_record(view, entry, identity=facts.uuid, started=facts.started)
             return
         if do is Do.MOVE:
-            self._move(view, facts)
+            self._move_replica_to_other_node(view, facts)
             return
-        with self._locked() as server:
-            if view.get("keeps_instances") and self._has_changed(view):
+        with self._holding_promotion_lock() as server:
+            if view.get("keeps_instances") and self._has_instance_record_changed(view):
                 return
             if do is Do.NOTE_WIPE:
                 # Record a loss of data only if no rejoin is running, because its rewind also resets
                 # the GTIDs.
                 if server.holds(REJOIN_LOCK):
-                    self._note(view, entry, is_wiped=True)
+                    self._update_instance_record(view, entry, is_wiped=True)
                     self.report(f"{entry.address} was wiped, and is left alone")
-            elif entry.role == SOURCE:
-                self._change_source(do, server, view, entry, facts.started)
+            elif entry.role == ROLE_SOURCE:
+                self._perform_step_at_source(do, server, view, entry, facts.started)
             elif do is Do.FENCE:
-                _run_keeping_lock_alive(server, lambda: self._fence(facts))
+                _run_keeping_lock_alive(server, lambda: self._make_server_read_only(facts))
             else:
-                _run_keeping_lock_alive(server, lambda: self._rejoin(view, entry, facts))
+                _run_keeping_lock_alive(server, lambda: self._rejoin_as_replica(view, entry, facts))
 
     @contextmanager
-    def _locked(self) -> Iterator[Server]:
+    def _holding_promotion_lock(self) -> Iterator[Server]:
         """Open a session that keeps the server from being promoted in the middle of a step."""
         with closing(self.options.account.at(self.options.address)) as server:
             if not server.holds(LOCK):
@@ -145,29 +148,29 @@ class Steps:
                 )
             yield server
 
-    def _move(self, view: GuardViewData, facts: Facts) -> None:
+    def _move_replica_to_other_node(self, view: GuardViewData, facts: Facts) -> None:
         # Use a short timeout, because the watcher's observations must stay fresh for a failover.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
-        stuck = [link.address for link in stuck_links(facts)]
+        stuck = [link.address for link in list_unreachable_channels(facts)]
         nodes = {address: attachment.next_node(sources, address) for address in stuck}
         if not any(nodes.values()):
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
-        with self._locked() as server:
+        with self._holding_promotion_lock() as server:
             # Read the channels again under the lock, because they may have changed since the last
             # poll.
-            for link in stuck_links(look(server)):
+            for link in list_unreachable_channels(look(server)):
                 if (node := nodes.get(link.address)) and self.may_act(view):
                     stop, change, start = attachment.move_statements(facts.dialect, link.name, node)
                     try:
-                        server.perform([stop, change], seconds=STOP_SECONDS_MAX)
+                        server.perform([stop, change], seconds=STOP_REPLICA_SECONDS_MAX)
                     finally:
                         # Always restart the channel, because the guard would assume that an
                         # operator had stopped it.
                         server.ask(start)
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
-    def _has_changed(self, view: GuardViewData) -> bool:
+    def _has_instance_record_changed(self, view: GuardViewData) -> bool:
         """Return whether the server's recorded entry has changed since `view` was taken, for
         example by another guard.
         """
@@ -178,7 +181,7 @@ class Steps:
         )
         return before != now
 
-    def _change_source(
+    def _perform_step_at_source(
         self, do: Do, server: Server, view: GuardViewData, entry: Instance, started: int
     ) -> None:
         facts = look(server)
@@ -201,16 +204,16 @@ class Steps:
         elif do is Do.OPEN and status["status"] == "running":
             server.perform(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")
-            schedule = schedule_of(view["schedule"])
+            schedule = parse_event_schedule(view["schedule"])
             if schedule is not None and schedule.events:
                 for failure in events.enable(server, facts, schedule):
                     self.report(f"note: {failure}")
 
-    def _fence(self, facts: Facts) -> None:
+    def _make_server_read_only(self, facts: Facts) -> None:
         channel, account = self.options.channel, self.options.account
         fence(self.member, channel, account, facts.address, self.report, identity=facts.uuid)
 
-    def _rejoin(self, view: GuardViewData, entry: Instance, facts: Facts) -> None:
+    def _rejoin_as_replica(self, view: GuardViewData, entry: Instance, facts: Facts) -> None:
         options = replace(self.options, identity=facts.uuid, rewinds=entry.awaits_rejoin)
         rejoin = Rejoin(self.member, options, self.report)
         try:
@@ -218,28 +221,30 @@ class Steps:
         except (MaybeConfirmedError, RebuildError) as error:
             # Record the server as wiped if its binary log has no transactions that could be saved.
             if facts.executed == facts.purged:
-                self._note(view, entry, is_wiped=True)
+                self._update_instance_record(view, entry, is_wiped=True)
             else:
                 why = error.explain() if isinstance(error, RebuildError) else str(error)
-                self._note(view, entry, held=plain(why, 3000), started=facts.started)
+                self._update_instance_record(
+                    view, entry, held=escape_and_truncate(why, 3000), started=facts.started
+                )
             raise
         # The MySQL user lacks privileges for a rejoin, but may still be able to make the server
         # read-only.
         except PromotionError:
             if entry.awaits_rejoin and facts.is_writable:
-                self._fence(facts)
+                self._make_server_read_only(facts)
             raise
         for note in rejoin.notes:
             self.report(f"note: {note}")
 
-    def _note(self, view: GuardViewData, entry: Instance, **fields: Any) -> None:
+    def _update_instance_record(self, view: GuardViewData, entry: Instance, **fields: Any) -> None:
         if is_recorded(view, entry):
             body = {"address": entry.address, "if_role": entry.role, **fields}
             self.member.api.put_instances(cast("EditInstance", body), channel=self.options.channel)
         else:
             self.started = fields.get("started", 0)
 
-    def keep_schedule(self, source: Server, view: GuardViewData) -> None:
+    def save_scheduled_events(self, source: Server, view: GuardViewData) -> None:
         """Store the source's scheduled events at the relay, because they cannot be read once the
         source is dead.
         """
@@ -248,9 +253,13 @@ class Steps:
             # Save nothing while the source is read-only or a promotion is running, because the
             # promotion moves the scheduled events itself.
             return
-        found = events.schedule_at(source, facts)
-        if found is not None and found != schedule_of(view["schedule"]):
+        found = events.read_scheduled_events(source, facts)
+        if found is not None and found != parse_event_schedule(view["schedule"]):
             self.member.api.put_binlog_syncer_guard(
-                {"is_guarded": True, "source": view["source"], "schedule": schedule_body(found)},
+                {
+                    "is_guarded": True,
+                    "source": view["source"],
+                    "schedule": serialize_event_schedule(found),
+                },
                 channel=self.options.channel,
             )

@@ -34,7 +34,7 @@ class SemiSyncEvidenceFile:
     def change(self, source: str, change: Callable[[SemiSyncEvidence], SemiSyncEvidence]) -> None:
         with self._lock:
             self._present = change(self.about(source))
-            if self._stored is not None and not self._present.is_worth_keeping(time.time()):
+            if self._stored is not None and not self._present.must_survive_restart(time.time()):
                 self._stored = None
                 with suppress(OSError):
                     self._path.unlink()
@@ -42,6 +42,6 @@ class SemiSyncEvidenceFile:
     def save(self) -> None:
         """Write the file if the guard has evidence that must survive a restart. Raises OSError."""
         with self._lock:
-            if self._present != self._stored and self._present.is_worth_keeping(time.time()):
+            if self._present != self._stored and self._present.must_survive_restart(time.time()):
                 self._path.write_text(json.dumps(asdict(self._present)))
                 self._stored = self._present

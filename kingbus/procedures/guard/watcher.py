@@ -10,7 +10,7 @@ from kingbus.api_types import GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.backlog import Backlog
-from kingbus.procedures.guard.steps import Steps, is_recorded
+from kingbus.procedures.guard.steps import GuardStepExecutor, is_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.procedures.shared import exit_notice, sightings
@@ -22,21 +22,21 @@ from kingbus.servers.facts import Facts
 from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedAddressError
 from kingbus.servers.look import look
 from kingbus.source.choice.fitness import Judgement, judge
-from kingbus.state.choice import written_by
-from kingbus.state.instances import SEEDING, SOURCE, Instance
+from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, Instance
 
 LOGIN_SECONDS: Final = 2.0
-LOOK_SECONDS: Final = 1.0
-WITNESS_SECONDS: Final = 0.5
-FRESH_SECONDS: Final = 5.0
-SESSION_SECONDS: Final = 10.0
-REFUSED_SECONDS: Final = 60.0
+POLL_INTERVAL_SECONDS: Final = 1.0
+SEMI_SYNC_POLL_SECONDS: Final = 0.5
+POLL_RESULT_VALID_SECONDS: Final = 5.0
+RECONNECT_INTERVAL_SECONDS: Final = 10.0
+REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The longest pause after refused logins, since many of them may lock the account."""
-_VERDICT_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
+_VERDICT_CACHE_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
 """How long the relay's comparison of a candidate is cached, by verdict. Each comparison costs a
 binlog dump at the candidate.
 """
-_SETTINGS: Final = (
+_REPLICATION_SETTINGS_QUERY: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'gtid_mode', 'server_id',"
     " 'require_secure_transport')"
 )
@@ -89,7 +89,7 @@ class Watcher:
     again, and set `is_relay_away` while the relay does not answer.
     """
 
-    def __init__(self, steps: Steps, testimony: SemiSyncEvidenceFile) -> None:
+    def __init__(self, steps: GuardStepExecutor, testimony: SemiSyncEvidenceFile) -> None:
         self.is_relay_away = False
         self._testimony = testimony
         self._backlog = Backlog()
@@ -101,7 +101,7 @@ class Watcher:
         self._known = RelayState(is_changed=False)
         self._before: Facts | None = None
         self._renew_at = 0.0
-        self._refused_pause = LOOK_SECONDS
+        self._refused_pause = POLL_INTERVAL_SECONDS
         self._verdict: tuple[object, float, Judgement] | None = None
         """The cached result of comparing this server's history with the relay's, with its cache key
         and its time.
@@ -111,7 +111,7 @@ class Watcher:
         """Poll the server and take at most one step. Return the seconds to wait before the next
         poll.
         """
-        began, is_source = time.monotonic(), entry.role == SOURCE
+        began, is_source = time.monotonic(), entry.role == ROLE_SOURCE
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
         if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
             return self._observe_source_only(entry)
@@ -119,18 +119,22 @@ class Watcher:
             facts = self._poll_source(view, entry) if is_source else self._poll_replica(view, entry)
         except AdminApiError:
             # Do not report the API error here, because the guard's main loop reports such errors.
-            return LOOK_SECONDS
+            return POLL_INTERVAL_SECONDS
         except KingbusError as error:
             self.server.close()
-            pause = LOOK_SECONDS
-            self._report_withheld(error)
+            pause = POLL_INTERVAL_SECONDS
+            self._report_withheld_password(error)
             if _is_refused_login(error):
-                pause = self._refused_pause = min(4 * self._refused_pause, REFUSED_SECONDS)
+                pause = self._refused_pause = min(
+                    4 * self._refused_pause, REFUSED_LOGIN_PAUSE_SECONDS
+                )
             elif is_source and time.monotonic() - began >= LOGIN_SECONDS:
-                pause = SESSION_SECONDS
-            self.sight = PollResult(time.monotonic() + pause + FRESH_SECONDS, error=error.explain())
+                pause = RECONNECT_INTERVAL_SECONDS
+            self.sight = PollResult(
+                time.monotonic() + pause + POLL_RESULT_VALID_SECONDS, error=error.explain()
+            )
             return pause
-        self._refused_pause = LOOK_SECONDS
+        self._refused_pause = POLL_INTERVAL_SECONDS
         if facts.is_full:
             # Disconnect from a server at max_connections, because `semi-sync off` may need the
             # connection reserved for administrators.
@@ -144,9 +148,11 @@ class Watcher:
         if self.steps.take(do, view, entry, facts):
             return 0.0
         is_idle = facts.is_full and do is rule.Do.WATCH and facts.started == entry.started
-        return FRESH_SECONDS - LOOK_SECONDS if is_idle else LOOK_SECONDS
+        return (
+            POLL_RESULT_VALID_SECONDS - POLL_INTERVAL_SECONDS if is_idle else POLL_INTERVAL_SECONDS
+        )
 
-    def _report_withheld(self, error: KingbusError) -> None:
+    def _report_withheld_password(self, error: KingbusError) -> None:
         """Report, once, that the guard does not send its password to this server because of its
         certificate or an unapproved address.
         """
@@ -171,15 +177,21 @@ class Watcher:
         except KingbusError as error:
             self.server.close()
             if isinstance(error, ServerLostError) and error.is_down:
-                self._testimony.change(entry.address, lambda each: each.after_refusal(time.time()))
+                self._testimony.change(
+                    entry.address, lambda each: each.after_connection_refused(time.time())
+                )
             if _is_refused_login(error):
-                return REFUSED_SECONDS
-            return SESSION_SECONDS if time.monotonic() > began + LOGIN_SECONDS else WITNESS_SECONDS
+                return REFUSED_LOGIN_PAUSE_SECONDS
+            return (
+                RECONNECT_INTERVAL_SECONDS
+                if time.monotonic() > began + LOGIN_SECONDS
+                else SEMI_SYNC_POLL_SECONDS
+            )
         if facts.is_full:
             # Disconnect from a server at max_connections, because `semi-sync off` may need the
             # connection reserved for administrators.
             self.server.close()
-        return LOOK_SECONDS if facts.is_full else WITNESS_SECONDS
+        return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
 
     def _record_semi_sync_state(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
         """Update the guard's record of the source's semi-sync from one poll.
@@ -189,7 +201,7 @@ class Watcher:
         """
         if entry.identity not in {"", facts.uuid}:
             return
-        has_notice = bool(self.server.rows(exit_notice.IS_GIVEN)[0][0])
+        has_notice = bool(self.server.rows(exit_notice.IS_LOCK_HELD_QUERY)[0][0])
         now = time.time()
 
         def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
@@ -210,9 +222,11 @@ class Watcher:
             facts = look(self.server)
         elif is_well and time.monotonic() >= self._renew_at:
             self._renew_connection()
-            self.steps.keep_schedule(self.server, view)
-        suspect = self._report_sighting(entry, facts, frozenset())
-        self.sight = PollResult(time.monotonic() + FRESH_SECONDS, facts, suspect=suspect)
+            self.steps.save_scheduled_events(self.server, view)
+        suspect = self._report_restart_and_settings(entry, facts, frozenset())
+        self.sight = PollResult(
+            time.monotonic() + POLL_RESULT_VALID_SECONDS, facts, suspect=suspect
+        )
         return facts
 
     def _poll_replica(self, view: GuardViewData, entry: Instance) -> Facts:
@@ -222,26 +236,30 @@ class Watcher:
         # together with the source.
         is_amiss = is_due and not self.sight.judged(entry).is_promotable
         if is_amiss or self._known.source != view["source"]:
-            self._known = self._relay().state()
+            self._known = self._make_relay_client().state()
         facts = look(self.server)
-        until = time.monotonic() + FRESH_SECONDS
-        is_replica = facts.links and entry.role != SEEDING and entry.identity in {"", facts.uuid}
-        decision = self._compare(view, entry, facts) if is_replica else None
+        until = time.monotonic() + POLL_RESULT_VALID_SECONDS
+        is_replica = (
+            facts.links and entry.role != ROLE_SEEDING and entry.identity in {"", facts.uuid}
+        )
+        decision = self._compare_history_with_relay(view, entry, facts) if is_replica else None
         backlog = self._backlog.seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
-        suspect = self._report_sighting(entry, facts, ours)
+        suspect = self._report_restart_and_settings(entry, facts, ours)
         self.sight = PollResult(
             until, facts, decision=decision, ours=ours, backlog=backlog, suspect=suspect
         )
         return facts
 
-    def _report_sighting(self, entry: Instance, facts: Facts, ours: frozenset[str]) -> str:
+    def _report_restart_and_settings(
+        self, entry: Instance, facts: Facts, ours: frozenset[str]
+    ) -> str:
         """Report a restart or changed settings of the server to the relay. Return why the server
         may have lost rows, or "" if there is no such reason.
         """
-        if entry.role == SEEDING or entry.identity not in {"", facts.uuid}:
+        if entry.role == ROLE_SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
-        sighting = sightings.sighting_of(facts, ours)
+        sighting = sightings.build_server_observation(facts, ours)
         suspect = self._reporter.suspect(self.server, sighting, recorded=entry.doubt)
         if suspect and suspect != self.sight.suspect:
             self.steps.report(f"{entry.address} is suspect: {suspect}")
@@ -250,30 +268,32 @@ class Watcher:
     def _renew_connection(self) -> None:
         # Force a new login, because a session sees changed privileges only after reconnecting.
         self.server.close()
-        self._renew_at = time.monotonic() + SESSION_SECONDS
+        self._renew_at = time.monotonic() + RECONNECT_INTERVAL_SECONDS
 
-    def _relay(self) -> Relay:
+    def _make_relay_client(self) -> Relay:
         request = Request(to=self.server.address, channel=self.steps.options.channel)
         return Relay(self.steps.member, request)
 
-    def _compare(self, view: GuardViewData, entry: Instance, facts: Facts) -> Judgement:
+    def _compare_history_with_relay(
+        self, view: GuardViewData, entry: Instance, facts: Facts
+    ) -> Judgement:
         """Ask the relay to compare the server's history with its own, or return the cached result
         if nothing relevant has changed.
         """
         table = "global_priv" if facts.dialect.is_mariadb else "user"
-        login = self.server.rows(_SETTINGS)
+        login = self.server.rows(_REPLICATION_SETTINGS_QUERY)
         with suppress(ServerRefusedError):
             query = f"SELECT * FROM mysql.{table} WHERE user = %s"  # noqa: S608
             login += self.server.rows(query, [self._known.user])
-        own = written_by(facts.uuid, facts.executed)
+        own = select_gtids_written_by(facts.uuid, facts.executed)
         key = view["source"], entry.role, entry.suspect, facts.uuid, facts.started, own, login
         if self._verdict is not None and not self.is_doubted:
             known, at, found = self._verdict
-            seconds = _VERDICT_SECONDS.get(found.verdict, SESSION_SECONDS)
+            seconds = _VERDICT_CACHE_SECONDS.get(found.verdict, RECONNECT_INTERVAL_SECONDS)
             if view["reach"] == "lost" and not found.is_promotable:
-                seconds = SESSION_SECONDS
+                seconds = RECONNECT_INTERVAL_SECONDS
             if known == key and time.monotonic() < at + seconds:
                 return found
-        found = self._relay().verdict(with_old_source=False)
+        found = self._make_relay_client().verdict(with_old_source=False)
         self.is_doubted, self._verdict = False, (key, time.monotonic(), found)
         return found

@@ -6,18 +6,21 @@ commits are safe. If the source then dies, a failover would lose every commit si
 therefore watches the source itself, and reports its observations to the relay before it promotes a
 server.
 
-`semi-sync off` announces itself at the source for `NOTICE_SECONDS` before it changes anything. So a
-guard either sees the announcement, or has had no answer for that long. All times are Unix times.
+`semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it changes
+anything. So a guard either sees the announcement, or has had no answer for that long. All times are
+Unix times.
 """
 
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.procedures.shared.exit_notice import NOTICE_SECONDS
+from kingbus.procedures.shared.exit_notice import GUARD_WARNING_SECONDS
 from kingbus.servers.facts import Facts
 
-SWITCHED_OFF: Final = "a guard has seen semi-sync switched off while the relay did not pull"
-UNWATCHED: Final = (
+SEMI_SYNC_SEEN_OFF_REASON: Final = (
+    "a guard has seen semi-sync switched off while the relay did not pull"
+)
+SOURCE_UNWATCHED_REASON: Final = (
     "the relay was down and a guard could not watch the source, so semi-sync may have been off"
 )
 
@@ -42,18 +45,18 @@ class SemiSyncEvidence:
         """
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):
-            return replace(self, seen=SWITCHED_OFF)
+            return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON)
         # Without the relay, only a restart can switch semi-sync on again. So if it is on and the
         # source has not restarted, it was on throughout.
-        if (holds and facts.started == self.started) or self._is_continuous(now):
+        if (holds and facts.started == self.started) or self._has_no_observation_gap(now):
             return replace(self, safe_until=now, started=facts.started)
         return self
 
-    def after_refusal(self, now: float) -> "SemiSyncEvidence":
+    def after_connection_refused(self, now: float) -> "SemiSyncEvidence":
         """Return the evidence about the source's semi-sync, updated after a refused connection. A
         server that is down cannot confirm commits.
         """
-        return replace(self, safe_until=now) if self._is_continuous(now) else self
+        return replace(self, safe_until=now) if self._has_no_observation_gap(now) else self
 
     def doubt(self, now: float, seconds_since_outage: float | None) -> str:
         """Return why the source may have confirmed commits that the relay lacks, or "" if the guard
@@ -61,7 +64,11 @@ class SemiSyncEvidence:
         """
         if self.seen or not self.safe_until or seconds_since_outage is None:
             return self.seen
-        return UNWATCHED if self.safe_until + NOTICE_SECONDS < now - seconds_since_outage else ""
+        return (
+            SOURCE_UNWATCHED_REASON
+            if self.safe_until + GUARD_WARNING_SECONDS < now - seconds_since_outage
+            else ""
+        )
 
     def settled(self, now: float) -> "SemiSyncEvidence":
         """Return evidence that starts afresh at `now`, for use once the relay has been told
@@ -69,11 +76,11 @@ class SemiSyncEvidence:
         """
         return replace(self, safe_until=now, seen="")
 
-    def is_worth_keeping(self, now: float) -> bool:
+    def must_survive_restart(self, now: float) -> bool:
         """Return whether the evidence points to commits without semi-sync, and so must be saved
         across a restart of the guard.
         """
-        return bool(self.seen) or not self._is_continuous(now)
+        return bool(self.seen) or not self._has_no_observation_gap(now)
 
-    def _is_continuous(self, now: float) -> bool:
-        return not self.safe_until or now - self.safe_until <= NOTICE_SECONDS
+    def _has_no_observation_gap(self, now: float) -> bool:
+        return not self.safe_until or now - self.safe_until <= GUARD_WARNING_SECONDS

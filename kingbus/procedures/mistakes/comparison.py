@@ -1,20 +1,20 @@
 """Builds the SQL that decides whether a row on a server equals a logged row. It does no I/O.
 
-`is_same` compares the stored bytes, as an undo requires. `is_like` is for restored servers, and
-tolerates the changes that even a correct logical backup makes: it rounds a FLOAT to six digits, may
-lose the sign of zero, and writes JSON as text.
+`values_identical_sql` compares the stored bytes, as an undo requires. `value_matches_backup_sql` is
+for restored servers, and tolerates the changes that even a correct logical backup makes: it rounds
+a FLOAT to six digits, may lose the sign of zero, and writes JSON as text.
 """
 
 from hashlib import sha224
 from typing import Final
 
 from kingbus.rows.comparisons import ExactColumn
-from kingbus.rows.exact_rows import ABSENT
+from kingbus.rows.exact_rows import UNLOGGED_VALUE
 
 INEXACT_DUMP_TYPES: Final = frozenset(("float", "double", "json", "vector"))
 """The types that a logical backup writes as text, which may not restore to the same bytes."""
-_HASHED: Final = "/*hashed*/"
-_STRING_BYTES_MAX: Final = 4000
+_HASHED_VALUE_PREFIX: Final = "/*hashed*/"
+_UNHASHED_STRING_BYTES_MAX: Final = 4000
 """Strings above this size are hashed. No index is that long, so foreign key values are never
 hashed.
 """
@@ -24,29 +24,33 @@ a few such values fits into the smallest usual max_allowed_packet.
 """
 
 
-def is_same(column: ExactColumn, one: str, other: str) -> str:
+def values_identical_sql(column: ExactColumn, one: str, other: str) -> str:
     """Write the condition that two expressions of a column's type have the same stored value."""
     return f"{column.exact(one)} <=> {column.exact(other)}"
 
 
-def shortened(literal: str) -> str:
+def shorten_long_literal(literal: str) -> str:
     """Replace a long string by its hash, and JSON that is too long for a query by ABSENT."""
-    if len(literal) <= _STRING_BYTES_MAX:
+    if len(literal) <= _UNHASHED_STRING_BYTES_MAX:
         return literal
     if not literal.startswith(("'", "X'")):
-        return literal if len(literal) <= _JSON_CHARACTERS_MAX else ABSENT
+        return literal if len(literal) <= _JSON_CHARACTERS_MAX else UNLOGGED_VALUE
     data = bytes.fromhex(literal[2:-1]) if literal[0] == "X" else literal[1:-1].encode()
-    return literal if len(data) <= _STRING_BYTES_MAX else f"{_HASHED}'{sha224(data).hexdigest()}'"
+    return (
+        literal
+        if len(data) <= _UNHASHED_STRING_BYTES_MAX
+        else f"{_HASHED_VALUE_PREFIX}'{sha224(data).hexdigest()}'"
+    )
 
 
 def fingerprint(column: ExactColumn, value: str) -> str:
-    """Build an SQL expression for a short, comma-free fingerprint of a column or `shortened`
-    literal.
+    """Build an SQL expression for a short, comma-free fingerprint of a column or
+    `shorten_long_literal` literal.
 
-    Values with the same fingerprint count as equal. `is_like` also accepts a few values whose
-    fingerprints differ.
+    Values with the same fingerprint count as equal. `value_matches_backup_sql` also accepts a few
+    values whose fingerprints differ.
     """
-    if value.startswith(_HASHED):
+    if value.startswith(_HASHED_VALUE_PREFIX):
         return value
     match column.type:
         case "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal":
@@ -61,7 +65,7 @@ def fingerprint(column: ExactColumn, value: str) -> str:
     return f"SHA2({column.exact(value)},224)"
 
 
-def is_like(column: ExactColumn, literal: str) -> str:
+def value_matches_backup_sql(column: ExactColumn, literal: str) -> str:
     """Build the SQL condition that a column has this value, allowing for a logical backup's
     rounding.
     """

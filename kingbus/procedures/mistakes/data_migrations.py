@@ -15,26 +15,29 @@ from itertools import islice, takewhile
 from typing import Any, Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.table_map import BODY_AT
-from kingbus.inputs.table_patterns import is_working_copy
-from kingbus.procedures.mistakes.history import History, patterns_for
-from kingbus.procedures.mistakes.log.found import Found, is_after
-from kingbus.procedures.mistakes.log.later_updates import BULK_ROWS, LaterUpdates
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
+from kingbus.inputs.table_patterns import is_schema_change_copy
+from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.log.later_updates import (
+    BULK_UPDATE_ROWS_MIN,
+    LaterUpdateClassifier,
+)
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.statements.alterations import alteration_of
-from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, column_histories
+from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, trace_column_changes
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
-from kingbus.texts import plain, shell_word
+from kingbus.texts import escape_and_truncate, quote_shell_word
 
-ACCEPT_DEPENDENT: Final = "--accept-dependent"
-_RECENT_SECONDS: Final = 24 * 3600
+ACCEPT_DEPENDENT_OPTION: Final = "--accept-dependent"
+_RECENT_DDL_SECONDS: Final = 24 * 3600
 """How many seconds before the unwanted transactions to search for DDL, because a column that was
 added or changed in that time may still be waiting for its backfill.
 """
-_READ_AT_ONCE: Final = 200
-_COUNTED_MAX: Final = 1000
+_TRANSACTIONS_PER_READ: Final = 200
+_COUNTED_TRANSACTIONS_MAX: Final = 1000
 
-ColumnsOf: TypeAlias = Callable[[Found, Table, bytes], Sequence[str]]
+ColumnNameLookup: TypeAlias = Callable[[FoundTransaction, Table, bytes], Sequence[str]]
 """A function that returns the current, lower-case name of each column in a table map.
 
 Its arguments are a transaction, the logged table name and the table map. The result is empty if the
@@ -58,10 +61,10 @@ class DataMigration:
     @property
     def warning(self) -> str:
         """The description of the migration, followed by the command that shows its transaction."""
-        return f"{self.text}. See it with: kingbus binlog find --gtid {shell_word(self.gtid)}"
+        return f"{self.text}. See it with: kingbus binlog find --gtid {quote_shell_word(self.gtid)}"
 
 
-class DataMigrations:
+class DataMigrationFinder:
     """Searches the transactions `others` for data migrations. The methods raise KingbusError.
 
     `first` is the mistake's first transaction.
@@ -69,11 +72,11 @@ class DataMigrations:
 
     def __init__(
         self,
-        history: History,
-        timeline: Timeline,
-        first: Found,
+        history: RelayLogClient,
+        timeline: DdlTimeline,
+        first: FoundTransaction,
         others: GtidSet,
-        columns_of: ColumnsOf,
+        columns_of: ColumnNameLookup,
         *,
         is_mariadb: bool,
     ) -> None:
@@ -85,51 +88,51 @@ class DataMigrations:
         self._first = first
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
-    def find(self, course: SchemaHistory, first: Found) -> list[DataMigration]:
+    def find(self, course: SchemaHistory, first: FoundTransaction) -> list[DataMigration]:
         """Find the data migrations of a table in which the mistake deleted or updated rows.
 
         `first` is the mistake's first transaction that changed the table, and the schema history
         `course` starts there.
         """
         drops = {
-            column.old: self._drop_of(course, column.displaced_by.point)
-            for column in sorted(column_histories(course.steps), key=_dropped_at)
+            column.old: self._find_column_drop(course, column.displaced_by.point)
+            for column in sorted(trace_column_changes(course.steps), key=_column_drop_ddl_index)
             if column.old and column.displaced_by and not column.new
         }
-        found = list(self._updates(course, first, drops))
+        found = list(self._find_backfills(course, first, drops))
         if not any(each.is_dependent for each in found):
             found += islice(self._copies_to_other_tables(course, first, drops), 1)
         return found
 
     # -- updates of the table itself ----------------------------------------------------------
 
-    def _updates(
-        self, course: SchemaHistory, first: Found, drops: Mapping[str, Found]
+    def _find_backfills(
+        self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
     ) -> Iterator[DataMigration]:
         """Yield the first transactions that look like a backfill, or change rows in bulk."""
-        table, names = course.table, patterns_for(course.names)
+        table, names = course.table, format_table_patterns(course.names)
         assert table is not None
         steps = {
             name.lower(): step
-            for old, step in self._recent_columns(course.names[0]).items()
+            for old, step in self._find_recently_changed_columns(course.names[0]).items()
             if (name := course.column(old))
         } | _changed_columns(course)
-        page: dict[str, Found] = {}
-        kept: dict[str, Found] = {}
+        page: dict[str, FoundTransaction] = {}
+        kept: dict[str, FoundTransaction] = {}
 
         def names_of(gtid: str, logged: Table, table_map: bytes) -> Sequence[str] | None:
-            point = self._timeline.point_of(page[gtid])
+            point = self._timeline.ddl_position_of(page[gtid])
             if self._timeline.present(logged, point) != table:
                 return None
-            if (key := (point, table_map[BODY_AT:])) not in self._names:
+            if (key := (point, table_map[ROW_EVENT_BODY_OFFSET:])) not in self._names:
                 self._names[key] = self._columns_of(page[gtid], logged, table_map)
             return self._names[key]
 
-        updates = LaterUpdates(steps, names_of, is_mariadb=self._is_mariadb)
-        min_rows = None if steps else BULK_ROWS
+        updates = LaterUpdateClassifier(steps, names_of, is_mariadb=self._is_mariadb)
+        min_rows = None if steps else BULK_UPDATE_ROWS_MIN
         hits = self._history.after(first, self._others, table=names, kind=UPDATE, min_rows=min_rows)
         while not updates.is_done and (
-            page := {it["gtid"]: it for it in islice(hits, _READ_AT_ONCE)}
+            page := {it["gtid"]: it for it in islice(hits, _TRANSACTIONS_PER_READ)}
         ):
             self._history.read(list(page.values()), updates)
             results = filter(None, (updates.backfill, updates.single, updates.bulk))
@@ -138,10 +141,10 @@ class DataMigrations:
         telling = [updates.backfill] if updates.backfill else [updates.single, updates.bulk]
         for result in filter(None, telling):
             hit, columns = kept[result[0]], result[1]
-            listed = plain(", ".join(columns)) or "rows"
+            listed = escape_and_truncate(", ".join(columns)) or "rows"
             text = (
                 f"{_describe_transaction(hit)} updated {listed} of "
-                f"{table} in {BULK_ROWS} rows or more"
+                f"{table} in {BULK_UPDATE_ROWS_MIN} rows or more"
             )
             if result is not updates.bulk:
                 verb = "filled or rewrote" if updates.backfill else "may have filled"
@@ -150,9 +153,12 @@ class DataMigrations:
                     "was changed by "
                     f"{steps[columns[0]]}"
                 )
-            sources = [name for name, drop in drops.items() if is_after(drop, hit)]
+            sources = [name for name, drop in drops.items() if is_logged_after(drop, hit)]
             if sources:
-                text += f", perhaps from {plain(', '.join(sources))}, which was then dropped"
+                text += (
+                    f", perhaps from {escape_and_truncate(', '.join(sources))}, "
+                    "which was then dropped"
+                )
             yield DataMigration(
                 table=table,
                 gtid=hit["gtid"],
@@ -161,13 +167,16 @@ class DataMigrations:
                 is_dependent=bool(updates.backfill or sources),
             )
         deletes = self._history.after(
-            first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_ROWS
+            first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_UPDATE_ROWS_MIN
         )
         for hit in islice(deletes, 1):
             # Count a bulk delete with as many inserts as a backfill, because REPLACE, or DELETE and
             # INSERT, fills columns as an UPDATE does.
-            columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_ROWS else []
-            text = f"{_describe_transaction(hit)} deleted {BULK_ROWS} rows or more from {table}"
+            columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_UPDATE_ROWS_MIN else []
+            text = (
+                f"{_describe_transaction(hit)} deleted "
+                f"{BULK_UPDATE_ROWS_MIN} rows or more from {table}"
+            )
             if columns:
                 text += f", and may have inserted them again to fill column {', '.join(columns)}"
             yield DataMigration(
@@ -179,15 +188,15 @@ class DataMigrations:
             )
 
     @cached_property
-    def _recent(self) -> Timeline:
+    def _recent(self) -> DdlTimeline:
         """The DDL statements that ran in the 24 hours before the unwanted transactions, whose
         columns may still have needed a backfill.
         """
-        hits = self._history.recent_ddl(self._first, _RECENT_SECONDS)
-        logged = self._history.logged_ddl(hits, ())
-        return Timeline(logged, ignores_case=self._timeline.ignores_case)
+        hits = self._history.find_recent_ddl(self._first, _RECENT_DDL_SECONDS)
+        logged = self._history.read_ddl_statements(hits, ())
+        return DdlTimeline(logged, ignores_case=self._timeline.ignores_case)
 
-    def _recent_columns(self, table: Table) -> dict[str, Step]:
+    def _find_recently_changed_columns(self, table: Table) -> dict[str, Step]:
         """Find the columns of a table that changed shortly before the mistake."""
         for point in range(self._recent.tables.now):
             if former := self._recent.former(table, point):
@@ -197,7 +206,7 @@ class DataMigrations:
     # -- values that may have moved to other tables -------------------------------------------
 
     def _copies_to_other_tables(
-        self, course: SchemaHistory, first: Found, drops: Mapping[str, Found]
+        self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
     ) -> Iterator[DataMigration]:
         """Yield the writes that may have copied the table's values elsewhere, the most likely
         first.
@@ -208,10 +217,16 @@ class DataMigrations:
         assert course.table is not None
         table, drop = course.table, [None, *drops.values()][-1]
 
-        def move(hit: Found, *, is_dependent: bool) -> DataMigration:
-            text = f"{_describe_transaction(hit)} wrote to {plain(', '.join(hit['tables']), 200)}"
-            if drop and is_after(drop, hit):
-                text += f" before {table} lost column {plain(', '.join(drops))} by {drop['gtid']}"
+        def move(hit: FoundTransaction, *, is_dependent: bool) -> DataMigration:
+            text = (
+                f"{_describe_transaction(hit)} wrote to "
+                f"{escape_and_truncate(', '.join(hit['tables']), 200)}"
+            )
+            if drop and is_logged_after(drop, hit):
+                text += (
+                    f" before {table} lost column "
+                    f"{escape_and_truncate(', '.join(drops))} by {drop['gtid']}"
+                )
             text += f"; if that copied from {table}, the mistake's rows were missing or wrong then"
             return DataMigration(
                 table=table,
@@ -221,28 +236,41 @@ class DataMigrations:
                 is_dependent=is_dependent,
             )
 
-        places = list(self._migration_targets(course, first))
+        places = list(self._searches_for_filled_tables(course, first))
         for since, conditions in places if drop else ():
-            hits = self._between(since, drop, BULK_ROWS, **conditions)
-            if 0 < len(hits) < BULK_ROWS:
-                hits = self._between(since, drop, 1, min_rows=2, **conditions)
+            hits = self._find_transactions_between(since, drop, BULK_UPDATE_ROWS_MIN, **conditions)
+            if 0 < len(hits) < BULK_UPDATE_ROWS_MIN:
+                hits = self._find_transactions_between(since, drop, 1, min_rows=2, **conditions)
             yield from (move(hit, is_dependent=True) for hit in hits)
         for name in drops:
-            hits = self._between(first, drop, BULK_ROWS, statement=name, min_rows=2)
-            yield from (move(hit, is_dependent=True) for hit in hits if _reads(hit, course, name))
+            hits = self._find_transactions_between(
+                first, drop, BULK_UPDATE_ROWS_MIN, statement=name, min_rows=2
+            )
+            yield from (
+                move(hit, is_dependent=True)
+                for hit in hits
+                if _statement_copies_column(hit, course, name)
+            )
         for since, conditions in places:
-            hits = self._between(since, None, 1, min_rows=BULK_ROWS, **conditions)
+            hits = self._find_transactions_between(
+                since, None, 1, min_rows=BULK_UPDATE_ROWS_MIN, **conditions
+            )
             yield from (move(hit, is_dependent=False) for hit in hits)
         written = Counter[str]()
-        for hit in self._between(first, drop, _COUNTED_MAX) if drop else ():
+        for hit in (
+            self._find_transactions_between(first, drop, _COUNTED_TRANSACTIONS_MAX) if drop else ()
+        ):
             for name in filter(_is_application_table, hit["tables"]):
                 written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(UPDATE, 0)
-                if written[name] >= BULK_ROWS or written.total() >= _COUNTED_MAX // 2:
+                if (
+                    written[name] >= BULK_UPDATE_ROWS_MIN
+                    or written.total() >= _COUNTED_TRANSACTIONS_MAX // 2
+                ):
                     yield move(hit, is_dependent=False)
 
-    def _migration_targets(
-        self, course: SchemaHistory, first: Found
-    ) -> Iterator[tuple[Found, dict[str, str]]]:
+    def _searches_for_filled_tables(
+        self, course: SchemaHistory, first: FoundTransaction
+    ) -> Iterator[tuple[FoundTransaction, dict[str, str]]]:
         """Yield a search for each new table, or other table with new columns, that a migration may
         fill.
 
@@ -258,28 +286,33 @@ class DataMigrations:
             if table.schema == course.names[0].schema and self._recent.present(table, point)
         ]
         for ddl in (*earlier, *self._timeline.ddl[self._timeline.start :]):
-            statement, since = ddl.statement, ddl.found if is_after(ddl.found, first) else first
+            statement, since = (
+                ddl.statement,
+                ddl.found if is_logged_after(ddl.found, first) else first,
+            )
             for table in statement.tables[:1] if statement.object == "TABLE" else ():
                 if table in course.names or not _is_application_table(str(table)):
                     continue
                 kind = INSERT if statement.verb == "CREATE" else UPDATE
-                conditions = {"table": patterns_for([table]), "kind": kind}
+                conditions = {"table": format_table_patterns([table]), "kind": kind}
                 if statement.verb == "CREATE":
-                    if not self._between(ddl.found, first, 1, **conditions):
+                    if not self._find_transactions_between(ddl.found, first, 1, **conditions):
                         yield since, conditions
                 elif any(not each.old for each in alteration_of(statement).columns):
                     yield since, conditions
 
-    def _between(
-        self, since: Found, until: Found | None, limit: int, **conditions: Any
-    ) -> list[Found]:
+    def _find_transactions_between(
+        self, since: FoundTransaction, until: FoundTransaction | None, limit: int, **conditions: Any
+    ) -> list[FoundTransaction]:
         """Find the first `limit` transactions between `since` and `until` that match the
         conditions.
         """
         hits = self._history.after(since, self._others, page=limit, **conditions)
-        return list(islice(takewhile(lambda hit: not until or is_after(until, hit), hits), limit))
+        return list(
+            islice(takewhile(lambda hit: not until or is_logged_after(until, hit), hits), limit)
+        )
 
-    def _drop_of(self, course: SchemaHistory, point: int) -> Found:
+    def _find_column_drop(self, course: SchemaHistory, point: int) -> FoundTransaction:
         """Return the transaction that dropped a column with the DDL statement at index `point`.
 
         If an online schema change dropped the column from its shadow table, return the transaction
@@ -289,7 +322,7 @@ class DataMigrations:
         return self._timeline.ddl[max([point, *swaps])].found
 
 
-def _dropped_at(column: ColumnHistory) -> int:
+def _column_drop_ddl_index(column: ColumnHistory) -> int:
     return column.displaced_by.point if column.displaced_by else 0
 
 
@@ -303,12 +336,12 @@ def _changed_columns(course: SchemaHistory) -> dict[str, Step]:
             for step in reversed(course.steps)
             if any(each.new == column.new for each in step.alteration.columns)
         )
-        for column in column_histories(course.steps)
+        for column in trace_column_changes(course.steps)
         if column.new
     }
 
 
-def _reads(hit: Found, course: SchemaHistory, column: str) -> bool:
+def _statement_copies_column(hit: FoundTransaction, course: SchemaHistory, column: str) -> bool:
     """Tell whether a transaction's logged text reads the column, and writes to another table."""
     words = set(re.findall(r"\w+", (hit["statement"] or "").lower()))
     others = set(filter(_is_application_table, hit["tables"])) - set(map(str, course.names))
@@ -322,9 +355,9 @@ def _reads(hit: Found, course: SchemaHistory, column: str) -> bool:
 def _is_application_table(name: str) -> bool:
     """Tell whether a table belongs to the application rather than to an online schema change."""
     table = name.partition(".")[2]
-    return not (is_working_copy(table) or table.endswith(("_ghc", "_chkpnt")))
+    return not (is_schema_change_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 
 
-def _describe_transaction(hit: Found) -> str:
+def _describe_transaction(hit: FoundTransaction) -> str:
     text = hit["statement"]
-    return f"{hit['gtid']} ({plain(text, 120)})" if text else str(hit["gtid"])
+    return f"{hit['gtid']} ({escape_and_truncate(text, 120)})" if text else str(hit["gtid"])

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.errors import KingbusError
 
-LINE_SECONDS_MAX: Final = 600.0
+RESPONSE_LINE_SECONDS_MAX: Final = 600.0
 """How long to wait for each line of an answer. To find a time, the node may read a large archive
 file.
 """
@@ -51,7 +51,7 @@ def search(
         min_rows=int(given.get("min_rows", 0)) or None,
         limit=limit,
         channel=channel,
-        seconds=LINE_SECONDS_MAX,
+        seconds=RESPONSE_LINE_SECONDS_MAX,
     )
     if last.get("connection") != connection:
         raise too_old

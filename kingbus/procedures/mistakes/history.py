@@ -11,32 +11,38 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import codes_of_search
-from kingbus.inputs.table_patterns import pattern_for
-from kingbus.procedures.mistakes.finding import LINE_SECONDS_MAX
-from kingbus.procedures.mistakes.log.found import Found, gtids_of, is_after, is_among, time_of
-from kingbus.procedures.mistakes.log.later_ddl import LaterDdl, LoggedDdl
+from kingbus.health.released_texts import derive_search_warning_codes
+from kingbus.inputs.table_patterns import exact_table_pattern
+from kingbus.procedures.mistakes.finding import RESPONSE_LINE_SECONDS_MAX
+from kingbus.procedures.mistakes.log.found import (
+    FoundTransaction,
+    gtid_set_of_transactions,
+    is_in_gtid_set,
+    is_logged_after,
+    transaction_time,
+)
+from kingbus.procedures.mistakes.log.later_ddl import DdlStatementReader, LoggedDdl
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.selection import CATCH_UP, Selection, select
+from kingbus.procedures.mistakes.selection import RELAY_BEHIND_HINT, Selection, select
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.progress import Update
-from kingbus.search.limits import Code
-from kingbus.search.question import FOUND_MAX, text_for_search, transactions
+from kingbus.search.limits import SearchWarningCode
+from kingbus.search.question import SEARCH_RESULTS_MAX, format_transaction_set, transactions
 from kingbus.statements.statement import DDL, Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 _CATCH_UP_SECONDS_MAX: Final = 5.0
-_RANGES_AT_ONCE: Final = 600
+_RANGES_PER_REQUEST: Final = 600
 """The maximum number of binlog byte ranges in one request to the relay, because the list of ranges
 must fit into a URL.
 """
-_SET_CHARS_MAX: Final = 8000
-_NAMES_BYTES_MAX: Final = 2000
-_PAGE_MAX: Final = 5000
+_GTID_SET_CHARS_MAX: Final = 8000
+_TABLE_NAMES_BYTES_MAX: Final = 2000
+_SEARCH_RESULTS_MAX: Final = 5000
 
 
-class History:
+class RelayLogClient:
     """A client of the relay's admin API that searches and reads the stored and archived binlog
     files of one replication channel.
     """
@@ -70,11 +76,13 @@ class History:
                 return lacking
             time.sleep(0.05)
 
-    def find(self, texts: Sequence[str]) -> list[Found]:
+    def find(self, texts: Sequence[str]) -> list[FoundTransaction]:
         """Find all transactions with these GTIDs, oldest first. Raises KingbusError."""
         return self.select(Selection(gtids=transactions(",".join(texts))), Summary(), GtidSet())
 
-    def select(self, selection: Selection, summary: Summary, lacking: GtidSet) -> list[Found]:
+    def select(
+        self, selection: Selection, summary: Summary, lacking: GtidSet
+    ) -> list[FoundTransaction]:
         """Find the transactions that match the operator's criteria.
 
         `lacking` has the server's GTIDs that the relay has not received. If there are any, only a
@@ -82,26 +90,27 @@ class History:
         """
         if lacking and selection.gtids is None:
             raise KingbusError(
-                f"the selection is not certain: the relay lacks {plain(str(lacking), 200)}",
-                hint=CATCH_UP,
+                "the selection is not certain: the relay lacks "
+                f"{escape_and_truncate(str(lacking), 200)}",
+                hint=RELAY_BEHIND_HINT,
             )
         return select(self._api, self._channel, selection, summary)
 
-    def among(self, gtids: GtidSet, *, limit: int) -> tuple[list[Found], bool]:
+    def among(self, gtids: GtidSet, *, limit: int) -> tuple[list[FoundTransaction], bool]:
         """Find the oldest `limit` transactions of a GTID set, and tell whether any lie in a gap of
         the log.
 
         The result is empty if the set is too long to fit into a request.
         """
-        text = text_for_search(gtids)
-        if not 0 < len(text) < _SET_CHARS_MAX:
+        text = format_transaction_set(gtids)
+        if not 0 < len(text) < _GTID_SET_CHARS_MAX:
             return [], False
         found, last = self._search(gtid=text, limit=limit)
-        return found, Code.GAP in codes_of_search(last)
+        return found, SearchWarningCode.GAP in derive_search_warning_codes(last)
 
     def read(
         self,
-        found: Sequence[Found],
+        found: Sequence[FoundTransaction],
         into: TransactionReader,
         advance: Callable[[int], None] = lambda _: None,
     ) -> None:
@@ -110,11 +119,14 @@ class History:
         """
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
-            for at in range(0, len(of_file), _RANGES_AT_ONCE):
-                self._read(deque(of_file[at : at + _RANGES_AT_ONCE]), into, advance)
+            for at in range(0, len(of_file), _RANGES_PER_REQUEST):
+                self._read(deque(of_file[at : at + _RANGES_PER_REQUEST]), into, advance)
 
     def _read(
-        self, ahead: deque[Found], into: TransactionReader, advance: Callable[[int], None]
+        self,
+        ahead: deque[FoundTransaction],
+        into: TransactionReader,
+        advance: Callable[[int], None],
     ) -> None:
         has_checksums, left = False, 0
 
@@ -138,12 +150,12 @@ class History:
         file = ahead[0]["file"]
         ranges = ",".join(f"{hit['position']}-{hit['position'] + hit['size']}" for hit in ahead)
         self._api.get_binlog_ranges(
-            take, file=file, ranges=ranges, channel=self._channel, seconds=LINE_SECONDS_MAX
+            take, file=file, ranges=ranges, channel=self._channel, seconds=RESPONSE_LINE_SECONDS_MAX
         )
         if ahead or left:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
 
-    def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
+    def read_later_transactions(self, first: FoundTransaction, into: LaterLog, bar: Update) -> None:
         """Stream from the relay all transactions after `first` that may have changed the tables
         which `into` watches, and pass their events to `into`.
         """
@@ -155,51 +167,58 @@ class History:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(description="reading the later log", completed=line["read"], total=line["size"])
 
-        names = patterns_for(into.names)
+        names = format_table_patterns(into.names)
         self._api.get_binlog_since(
             take,
             file=first["file"],
             position=first["position"] + first["size"],
-            tables=names if len(names.encode()) < _NAMES_BYTES_MAX else "",
+            tables=names if len(names.encode()) < _TABLE_NAMES_BYTES_MAX else "",
             channel=self._channel,
-            seconds=LINE_SECONDS_MAX,
+            seconds=RESPONSE_LINE_SECONDS_MAX,
         )
         into.cutter.end()
 
     def after(
-        self, first: Found, gtids: GtidSet, *, page: int = _PAGE_MAX, **conditions: Any
-    ) -> Iterator[Found]:
+        self,
+        first: FoundTransaction,
+        gtids: GtidSet,
+        *,
+        page: int = _SEARCH_RESULTS_MAX,
+        **conditions: Any,
+    ) -> Iterator[FoundTransaction]:
         """Yield the transactions of `gtids` that follow `first` and match the conditions, oldest
         first.
 
         The conditions are those of `GET /binlog/find`. Each request asks for about `page`
         transactions.
         """
-        later = self._later(first, gtids)
+        later = self._gtids_after_transaction(first, gtids)
         while later:
-            is_short = len(text_for_search(later)) < _SET_CHARS_MAX
-            asked = later if is_short else _without_holes(later)
-            text, limit = text_for_search(asked), page + asked.count() - later.count()
-            gtid = text if len(text) < _SET_CHARS_MAX else None
+            is_short = len(format_transaction_set(later)) < _GTID_SET_CHARS_MAX
+            asked = later if is_short else _fill_gtid_gaps(later)
+            text, limit = format_transaction_set(asked), page + asked.count() - later.count()
+            gtid = text if len(text) < _GTID_SET_CHARS_MAX else None
             found, last = self._search(
-                gtid=gtid, limit=min(limit, _PAGE_MAX) if gtid else FOUND_MAX, **conditions
+                gtid=gtid,
+                limit=min(limit, _SEARCH_RESULTS_MAX) if gtid else SEARCH_RESULTS_MAX,
+                **conditions,
             )
-            yield from (hit for hit in found if _follows(hit, first, later))
+            yield from (hit for hit in found if _is_later_transaction(hit, first, later))
             if not last["is_cut"]:
                 return
             if not gtid:
                 raise KingbusError("the log has too many later transactions to be searched")
-            later = later.subtract(_without_holes(gtids_of(found)))
-            later, page = self._later(found[-1], later), 2 * page
+            later = later.subtract(_fill_gtid_gaps(gtid_set_of_transactions(found)))
+            later, page = self._gtids_after_transaction(found[-1], later), 2 * page
 
-    def recent_ddl(self, first: Found, seconds: int) -> list[Found]:
+    def find_recent_ddl(self, first: FoundTransaction, seconds: int) -> list[FoundTransaction]:
         """Find the DDL that began at most `seconds` before the transaction `first`."""
-        end = time_of(first) + timedelta(seconds=1)
+        end = transaction_time(first) + timedelta(seconds=1)
         since = (end - timedelta(seconds=seconds)).isoformat()
         found, _ = self._search(kind=DDL, from_=since, to=end.isoformat())
-        return [hit for hit in found if is_after(first, hit)]
+        return [hit for hit in found if is_logged_after(first, hit)]
 
-    def _later(self, first: Found, executed: GtidSet) -> GtidSet:
+    def _gtids_after_transaction(self, first: FoundTransaction, executed: GtidSet) -> GtidSet:
         """Return the GTIDs of `executed` that may have come after the transaction `first`."""
         earlier = GtidSet()
         uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
@@ -210,44 +229,58 @@ class History:
                     earlier.update(GtidSet.parse(file["previous_gtids"] or ""))
         return executed.subtract(earlier)
 
-    def later_ddl(self, first: Found, executed: GtidSet) -> tuple[list[Found], str]:
+    def find_later_ddl(
+        self, first: FoundTransaction, executed: GtidSet
+    ) -> tuple[list[FoundTransaction], str]:
         """Find the DDL in `executed` after the transaction `first`, with a reason if some may be
         missing.
 
         The search does not go by time, because an ALTER TABLE is logged with its start time, which
         may be days earlier.
         """
-        later = self._later(first, executed)
+        later = self._gtids_after_transaction(first, executed)
         if not later:
             return [], ""
-        text = text_for_search(later)
-        found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
-        unseen = "the log has a gap" if Code.GAP in codes_of_search(last) else ""
+        text = format_transaction_set(later)
+        found, last = self._search(kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None)
+        unseen = (
+            "the log has a gap"
+            if SearchWarningCode.GAP in derive_search_warning_codes(last)
+            else ""
+        )
         return [
-            hit for hit in found if _follows(hit, first, later)
+            hit for hit in found if _is_later_transaction(hit, first, later)
         ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
 
-    def earlier_ddl(self, first: Found, executed: GtidSet, *, reads_archive: bool) -> list[Found]:
+    def find_earlier_ddl(
+        self, first: FoundTransaction, executed: GtidSet, *, reads_archive: bool
+    ) -> list[FoundTransaction]:
         """Find the DDL before a transaction, from as far back as the log has no gap."""
         files = self._api.get_binlog_files(channel=self._channel)
         starts = [""] if reads_archive else []
         if own := [file for file in files if file["name"] == first["file"]]:
             starts += [file["previous_gtids"] or "" for file in (files[0], *own)]
-        later = self._later(first, executed)
+        later = self._gtids_after_transaction(first, executed)
         for start in dict.fromkeys(starts):
-            text = text_for_search(executed.subtract(GtidSet.parse(start)))
-            found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
-            if not (last["is_cut"] or Code.GAP in codes_of_search(last)):
-                return list(takewhile(lambda hit: not _follows(hit, first, later), found))
+            text = format_transaction_set(executed.subtract(GtidSet.parse(start)))
+            found, last = self._search(
+                kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
+            )
+            if not (last["is_cut"] or SearchWarningCode.GAP in derive_search_warning_codes(last)):
+                return list(
+                    takewhile(lambda hit: not _is_later_transaction(hit, first, later), found)
+                )
         return []
 
-    def ddl_among(self, gtids: GtidSet) -> list[Found]:
+    def find_ddl_in_gtid_set(self, gtids: GtidSet) -> list[FoundTransaction]:
         """Find the DDL among these transactions."""
-        asked = _without_holes(gtids)
-        found = self._search(kind=DDL, gtid=text_for_search(asked))[0] if asked else []
-        return [hit for hit in found if is_among(hit, gtids)]
+        asked = _fill_gtid_gaps(gtids)
+        found = self._search(kind=DDL, gtid=format_transaction_set(asked))[0] if asked else []
+        return [hit for hit in found if is_in_gtid_set(hit, gtids)]
 
-    def logged_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> list[LoggedDdl]:
+    def read_ddl_statements(
+        self, found: Sequence[FoundTransaction], schemas: Collection[str]
+    ) -> list[LoggedDdl]:
         """Read the full statements of the DDL transactions that may concern these schemas.
 
         A search result does not list all tables of a statement that cannot be parsed. So only a
@@ -262,27 +295,27 @@ class History:
             or ddl["statement"].startswith("CREATE OR REPLACE")
             or any(name.casefold().startswith(prefixes) for name in ddl["tables"])
         ]
-        into = LaterDdl(near)
+        into = DdlStatementReader(near)
         self.read(near, into)
         return into.logged
 
-    def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
-        found: list[Found] = []
+    def _search(self, **conditions: Any) -> tuple[list[FoundTransaction], Mapping[str, Any]]:
+        found: list[FoundTransaction] = []
         last = self._api.get_binlog_find(
             lambda line: found.append(line["found"]) if "found" in line else None,
             channel=self._channel,
-            seconds=LINE_SECONDS_MAX,
+            seconds=RESPONSE_LINE_SECONDS_MAX,
             **conditions,
         )
         return found, last
 
 
-def patterns_for(tables: Iterable[Table]) -> str:
+def format_table_patterns(tables: Iterable[Table]) -> str:
     """Format these tables as the comma-separated `table` parameter of a binlog search."""
-    return ",".join(pattern_for(table.schema, table.name) for table in tables)
+    return ",".join(exact_table_pattern(table.schema, table.name) for table in tables)
 
 
-def _without_holes(gtids: GtidSet) -> GtidSet:
+def _fill_gtid_gaps(gtids: GtidSet) -> GtidSet:
     """Fill the gaps between a GTID set's ranges, because a set with many ranges exceeds a
     request.
     """
@@ -292,5 +325,5 @@ def _without_holes(gtids: GtidSet) -> GtidSet:
     return filled
 
 
-def _follows(hit: Found, first: Found, later: GtidSet) -> bool:
-    return bool(hit["gtid"]) and is_among(hit, later) and is_after(hit, first)
+def _is_later_transaction(hit: FoundTransaction, first: FoundTransaction, later: GtidSet) -> bool:
+    return bool(hit["gtid"]) and is_in_gtid_set(hit, later) and is_logged_after(hit, first)

@@ -8,23 +8,27 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, fingerprint, is_like
-from kingbus.procedures.mistakes.shapes import TableStructure, in_sql, quoted
+from kingbus.procedures.mistakes.comparison import (
+    INEXACT_DUMP_TYPES,
+    fingerprint,
+    value_matches_backup_sql,
+)
+from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name, quoted
 from kingbus.rows.comparisons import ExactColumn
-from kingbus.rows.exact_rows import ABSENT, Image
+from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_QUERY_CHARACTERS: Final = 500_000
+_LOOKUP_QUERY_CHARS: Final = 500_000
 
 
 class TouchedRow(NamedTuple):
     """A row before and after the mistake. An empty image means that the row does not exist."""
 
-    former: Image
-    left: Image
+    former: RowImage
+    left: RowImage
     copies: int
     """The number of identical rows with these values that the server must have, which can exceed 1
     in a table without a key.
@@ -43,7 +47,7 @@ def column_indexes(shape: TableStructure, names: tuple[str, ...]) -> list[int]:
     return list(map([column.name.lower() for column in shape.columns].index, names))
 
 
-class Lookup:
+class RowLookup:
     """Looks up rows in one table. `ask` runs a query, which may scan the table."""
 
     def __init__(
@@ -61,7 +65,7 @@ class Lookup:
 
     def name_of(self, row: TouchedRow) -> str:
         image = row.former or row.left
-        return plain(", ".join(image[at] for at in self._key or self._compared), 100)
+        return escape_and_truncate(", ".join(image[at] for at in self._key or self._compared), 100)
 
     def differing(self, rows: Iterable[TouchedRow]) -> Iterator[TouchedRow]:
         """Yield the rows that the recovered server does not have with their values from before the
@@ -72,7 +76,7 @@ class Lookup:
             known = (at for at in self._compared if row.former[at]) if row.former else self._key
             alike.setdefault(tuple(known), []).append(row)
         for places, group in alike.items():
-            for row, count in zip(group, self._counts(places, group), strict=True):
+            for row, count in zip(group, self._count_matching_rows(places, group), strict=True):
                 if not row.former:
                     if count:
                         yield row
@@ -82,59 +86,72 @@ class Lookup:
                 ):
                     yield row
 
-    def without_parent(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
+    def select_first_orphan_sql(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
         """Yield a value of a foreign key, from or to this table, that has no parent row.
 
         Only the values that the mistake removed from a child or gave to a parent are looked up.
         """
-        pairs = list[tuple[Image, Image]]()
+        pairs = list[tuple[RowImage, RowImage]]()
         if key.child == self._shape.table:
             places = column_indexes(self._shape, key.columns)
             pairs += (
-                (_values_at(row.former, places), _values_at(row.left, places)) for row in rows
+                (_values_at_indexes(row.former, places), _values_at_indexes(row.left, places))
+                for row in rows
             )
         if key.parent == self._shape.table:
             places = column_indexes(self._shape, key.referenced)
             pairs += (
-                (_values_at(row.left, places), _values_at(row.former, places)) for row in rows
+                (_values_at_indexes(row.left, places), _values_at_indexes(row.former, places))
+                for row in rows
             )
-        values = {tuple(own) for own, other in pairs if own != other and _refers(own)}
+        values = {
+            tuple(own) for own, other in pairs if own != other and _is_complete_reference(own)
+        }
         if not values:
             return
         columns = [f"c.{quoted(name)}" for name in key.columns]
         for found in self._ask(
-            f"SELECT {', '.join(columns)} FROM {in_sql(key.child)} c"
+            f"SELECT {', '.join(columns)} FROM {quote_table_name(key.child)} c"
             f" WHERE {_in_list_sql(columns, values)}"
-            f" AND NOT {_exists(key.parent, key.referenced, columns)} LIMIT 1"
+            f" AND NOT {_row_exists_sql(key.parent, key.referenced, columns)} LIMIT 1"
         ):
-            yield plain(", ".join(map(str, found)), 100)
+            yield escape_and_truncate(", ".join(map(str, found)), 100)
 
-    def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
+    def _count_matching_rows(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
         """Count, for each row, the server's rows that have the same values in the columns at
         `places`.
         """
         images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
-        digests, own = list(self._digests(places, images)), self._digest(places, names)
+        digests, own = (
+            list(self._query_row_digests(places, images)),
+            self._row_digest_sql(places, names),
+        )
         if self._key and set(places).issuperset(self._key):
             where = _in_list_sql(
-                _values_at(names, self._key), (_values_at(image, self._key) for image in images)
+                _values_at_indexes(names, self._key),
+                (_values_at_indexes(image, self._key) for image in images),
             )
         else:
             where = _in_list_sql([own], ([f"'{digest}'"] for digest in digests))
-        query = f"SELECT {own}, COUNT(*) FROM {in_sql(self._shape.table)} WHERE {where} GROUP BY 1"
+        query = (
+            f"SELECT {own}, COUNT(*) FROM {quote_table_name(self._shape.table)} "
+            f"WHERE {where} GROUP BY 1"
+        )
         counts = Counter(dict(self._ask(query)))
         return [counts[digest] for digest in digests]
 
-    def _digests(self, places: Sequence[int], images: Sequence[Image]) -> Iterator[str]:
+    def _query_row_digests(
+        self, places: Sequence[int], images: Sequence[RowImage]
+    ) -> Iterator[str]:
         listed = ""
         for count, image in enumerate(images, 1):
-            listed += f",{self._digest(places, image)}"
-            if len(listed) > _QUERY_CHARACTERS or count == len(images):
+            listed += f",{self._row_digest_sql(places, image)}"
+            if len(listed) > _LOOKUP_QUERY_CHARS or count == len(images):
                 ((joined,),) = self._ask(f"SELECT CONCAT_WS(','{listed})")
                 yield from joined.split(",")
                 listed = ""
 
-    def _digest(self, places: Sequence[int], values: Sequence[str]) -> str:
+    def _row_digest_sql(self, places: Sequence[int], values: Sequence[str]) -> str:
         parts = (fingerprint(self._columns[at], values[at]) for at in places)
         terms = ",".join(f"IFNULL(CONCAT({each}),'-')" for each in parts)
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
@@ -148,35 +165,41 @@ class Lookup:
         former, left, shape = row.former, row.left, self._shape
         changed = [at for at, value in enumerate(left) if value != former[at]]
         terms = {
-            at: is_like(column, former[at])
+            at: value_matches_backup_sql(column, former[at])
             for at, column in enumerate(self._columns)
             if former[at] and (at in self._compared or at in changed)
         }
         excuses = []
         for key in shape.parents:
             places = column_indexes(shape, key.columns)
-            values = _values_at(former, places)
+            values = _values_at_indexes(former, places)
             is_moved = key.on_update and not set(places).isdisjoint(self._key)
-            if values != _values_at(left, places) or not _refers(values) or is_moved:
+            if (
+                values != _values_at_indexes(left, places)
+                or not _is_complete_reference(values)
+                or is_moved
+            ):
                 continue
-            is_gone = f"NOT {_exists(key.parent, key.referenced, values)}"
+            is_gone = f"NOT {_row_exists_sql(key.parent, key.referenced, values)}"
             if key.on_delete not in {"", "SET NULL"}:
-                is_there = _exists(shape.table, shape.key, _values_at(former, self._key))
+                is_there = _row_exists_sql(
+                    shape.table, shape.key, _values_at_indexes(former, self._key)
+                )
                 excuses.append(f"{is_gone} AND NOT {is_there}")
             for at in terms.keys() & places:
                 terms[at] = f"({terms[at]} OR {is_gone})"
         by_key = (f"{self._columns[at].quoted} = {former[at]}" for at in self._key if former[at])
         where = " AND ".join([*by_key, *terms.values()]) or "TRUE"
-        count = f"(SELECT COUNT(*) FROM {in_sql(shape.table)} WHERE {where})"
+        count = f"(SELECT COUNT(*) FROM {quote_table_name(shape.table)} WHERE {where})"
         return " OR ".join([f"{count} >= {row.copies}", *excuses])
 
 
-def _values_at(image: Sequence[str], places: Sequence[int]) -> list[str]:
+def _values_at_indexes(image: Sequence[str], places: Sequence[int]) -> list[str]:
     return [image[at] for at in places] if image else []
 
 
-def _refers(values: Sequence[str]) -> bool:
-    return bool(values) and NULL not in values and ABSENT not in values
+def _is_complete_reference(values: Sequence[str]) -> bool:
+    return bool(values) and NULL not in values and UNLOGGED_VALUE not in values
 
 
 def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -184,6 +207,6 @@ def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return f"({','.join(columns)}) IN ({listed})"
 
 
-def _exists(table: Table, names: Sequence[str], values: Sequence[str]) -> str:
+def _row_exists_sql(table: Table, names: Sequence[str], values: Sequence[str]) -> str:
     terms = (f"p.{quoted(name)} = {value}" for name, value in zip(names, values, strict=True))
-    return f"EXISTS (SELECT 1 FROM {in_sql(table)} p WHERE {' AND '.join(terms)})"
+    return f"EXISTS (SELECT 1 FROM {quote_table_name(table)} p WHERE {' AND '.join(terms)})"

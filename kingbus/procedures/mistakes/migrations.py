@@ -5,31 +5,31 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.former_keys import replaced_tables
-from kingbus.procedures.mistakes.log.found import Found, is_after
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.former_keys import find_replaced_tables
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 
 
-def read_timeline(
-    history: History,
-    own: Sequence[Found],
+def read_ddl_timeline(
+    history: RelayLogClient,
+    own: Sequence[FoundTransaction],
     names: Collection[str],
     executed: GtidSet,
     *,
     ignores_case: bool,
     known: Sequence[LoggedDdl] = (),
-) -> Timeline:
+) -> DdlTimeline:
     """Build the timeline of the DDL around the mistake's transactions `own`, given oldest first.
 
     `names` lists the tables that these transactions change. DDL from before the mistake is read
     only if it is needed to interpret later DDL and `known` does not supply it.
     """
     schemas = {_schema_of(name) for name in names}
-    hits, unseen = history.later_ddl(own[0], executed)
-    later = history.logged_ddl(hits, schemas)
-    timeline = Timeline(later, ignores_case=ignores_case)
+    hits, unseen = history.find_later_ddl(own[0], executed)
+    later = history.read_ddl_statements(hits, schemas)
+    timeline = DdlTimeline(later, ignores_case=ignores_case)
 
     # Consider every altered table in the same schemas, because the parent tables of foreign keys
     # are not known yet.
@@ -43,18 +43,18 @@ def read_timeline(
         for course in courses
         if course.needs_earlier or any(step.statement.may_drop_constraint for step in course.steps)
     ]
-    replaced = set(replaced_tables(timeline))
+    replaced = set(find_replaced_tables(timeline))
     wanting += [course for course in courses if replaced.intersection(course.names)]
     if wanting and not known:
         is_own = any(str(name) in names for course in wanting for name in course.names)
-        earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)
-        known = history.logged_ddl(earlier, schemas)
+        earlier = history.find_earlier_ddl(own[0], executed, reads_archive=is_own)
+        known = history.read_ddl_statements(earlier, schemas)
     if known:
-        timeline = Timeline((*known, *later), ignores_case=ignores_case)
+        timeline = DdlTimeline((*known, *later), ignores_case=ignores_case)
 
     timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen
     for point, ddl in enumerate(later, timeline.start + 1):
-        at = bisect_left(own, x=True, lo=1, key=partial(is_after, other=ddl.found))
+        at = bisect_left(own, x=True, lo=1, key=partial(is_logged_after, other=ddl.found))
         if at < len(own):
             timeline.own_points[own[at]["gtid"]] = point
     return timeline

@@ -10,7 +10,7 @@ from kingbus.procedures.mistakes.data_migrations import DataMigration
 from kingbus.procedures.mistakes.shapes import TableStructure
 
 
-def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
+def write_rows_to_json_file(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
     """Write each row as a line of JSON to a new file that only the user can read.
 
     Returns the file's path, which has the `purpose` in its name.
@@ -25,7 +25,7 @@ def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
     return path
 
 
-def backfill_rows(
+def list_rows_needing_backfill(
     shape: TableStructure, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
 ) -> Iterator[dict[str, object]]:
     """Yield a record for each row of a table that data migrations have missed, if there were any.

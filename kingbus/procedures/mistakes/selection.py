@@ -13,34 +13,44 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.finding import search
-from kingbus.procedures.mistakes.log.found import Found, gtids_of
+from kingbus.procedures.mistakes.log.found import FoundTransaction, gtid_set_of_transactions
 from kingbus.procedures.mistakes.summary import Summary
-from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.limits import Code
-from kingbus.search.question import SELECTED_MAX, text_for_search, time_text, transactions
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
+from kingbus.search.limits import SearchWarningCode
+from kingbus.search.question import (
+    SELECTED_TRANSACTIONS_MAX,
+    format_transaction_set,
+    time_text,
+    transactions,
+)
 from kingbus.search.times import parse_time
-from kingbus.search.xa_outcomes import COMMITTED, ROLLED_BACK
+from kingbus.search.xa_outcomes import XA_COMMITTED_OUTCOME, XA_ROLLED_BACK_OUTCOME
 
-CATCH_UP: Final = "repeat the command when the relay has caught up, or name the GTIDs alone"
-_SET_CHARS_MAX: Final = 16_000
+RELAY_BEHIND_HINT: Final = (
+    "repeat the command when the relay has caught up, or name the GTIDs alone"
+)
+_GTID_SET_CHARS_MAX: Final = 16_000
 """The maximum length of the GTID set in one request, because a node limits the length of URLs."""
 _GROUP_CHARS: Final = 70
-_CONNECTIONS_MAX: Final = 100
+_LISTED_CONNECTIONS_MAX: Final = 100
 _EARLIEST_TIME: Final = "1970-01-01T00:00:00Z"
-_KEPT_FIELDS: Final = ("gtid", "position", "size", "time", "server_id")
-_HARMLESS_WARNINGS: Final = frozenset({Code.XA_ROLLED_BACK, Code.XA_PREPARED, Code.NOT_LOGGED})
+_KEPT_TRANSACTION_FIELDS: Final = ("gtid", "position", "size", "time", "server_id")
+_HARMLESS_WARNINGS: Final = frozenset(
+    {SearchWarningCode.XA_ROLLED_BACK, SearchWarningCode.XA_PREPARED, SearchWarningCode.NOT_LOGGED}
+)
 """The search warnings that do not make a selection uncertain. Each XA transaction reports its own
 outcome, and `NOT_LOGGED` is only a hint.
 """
 _FIND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
-_HINTS: Final[Mapping[str, str]] = {
-    Code.BEHIND: CATCH_UP,
-    Code.BEFORE_LOG: "if the mistake began later than that, give the time at which it began",
-    Code.NO_CONNECTION: "choose by time and table instead",
-    Code.CONNECTION_REUSED: "choose times in which only one connection had this ID",
+_HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
+    SearchWarningCode.BEHIND: RELAY_BEHIND_HINT,
+    SearchWarningCode.BEFORE_LOG: "if the mistake began later than that, "
+    "give the time at which it began",
+    SearchWarningCode.NO_CONNECTION: "choose by time and table instead",
+    SearchWarningCode.CONNECTION_REUSED: "choose times in which only one connection had this ID",
 }
 
 
@@ -59,9 +69,11 @@ class Selection:
     """
 
 
-def select(api: AdminClient, channel: str, selection: Selection, summary: Summary) -> list[Found]:
+def select(
+    api: AdminClient, channel: str, selection: Selection, summary: Summary
+) -> list[FoundTransaction]:
     """Find all selected transactions, oldest first, each with its file and the fields in
-    `_KEPT_FIELDS`.
+    `_KEPT_TRANSACTION_FIELDS`.
 
     Raises KingbusError unless the result is certainly complete. `summary` is filled in even then,
     provided that the search reached its end.
@@ -76,25 +88,27 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
     parts = (
         [given]
         if gtids is None
-        else [given | {"gtid": text} for text in _split_for_requests(gtids)]
+        else [given | {"gtid": text} for text in _split_gtid_set_for_requests(gtids)]
     )
     lasts = [search(api, channel, part, collected.take) for part in parts]
     if any(last["is_cut"] for last in lasts):
-        raise _too_many_error(collected.count - 1)
-    collected.sum_up(summary)
+        raise _too_many_matches_error(collected.count - 1)
+    collected.fill_summary(summary)
     found = collected.found
     if gtids is not None and not given and len(found) < gtids.count():
-        missing = gtids.subtract(gtids_of(found))
+        missing = gtids.subtract(gtid_set_of_transactions(found))
         why = next(filter(None, (last["warning"] for last in lasts)), "")
-        raise KingbusError(why or f"{next(each_gtid(missing))} is not in the log", hint=_FIND_HINT)
+        raise KingbusError(
+            why or f"{next(iter_gtid_strings(missing))} is not in the log", hint=_FIND_HINT
+        )
     for last in lasts if given else ():
         _check_search_complete(last, selection)
     if not found:
         why = lasts[-1]["warning"]
         raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_FIND_HINT)
-    _check_seconds(found, given)
+    _check_fractional_time_limits(found, given)
     if len(parts) > 1:
-        files = _files_in_order(api, channel, found)
+        files = _rank_binlog_files(api, channel, found)
         found.sort(key=lambda each: (files[each["file"]], each["position"]))
     return found
 
@@ -108,17 +122,19 @@ def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> Non
         code = warning["code"]
         # Ignore the warning about a missing archive, because a search that needed the archive also
         # has a `BEFORE_LOG` warning.
-        if code in _HARMLESS_WARNINGS or code == Code.NO_ARCHIVE:
+        if code in _HARMLESS_WARNINGS or code == SearchWarningCode.NO_ARCHIVE:
             continue
-        if code == Code.BEHIND and selection.is_received:
+        if code == SearchWarningCode.BEHIND and selection.is_received:
             continue
         raise KingbusError(
             f"the selection is not certain: {warning['text']}",
-            hint=_HINTS.get(code, _FIND_HINT),
+            hint=_HINTS_BY_WARNING_CODE.get(code, _FIND_HINT),
         )
 
 
-def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
+def _check_fractional_time_limits(
+    found: Sequence[FoundTransaction], given: Mapping[str, str]
+) -> None:
     """Raise KingbusError if a time limit with a fraction falls in a second that has a matching
     commit.
 
@@ -129,7 +145,7 @@ def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
         limit = parse_time(given[name], zone=UTC) if name in given else None
         if limit is None or limit.microsecond in whole:
             continue
-        second = time_text(int(limit.timestamp()) * MICROSECONDS)
+        second = time_text(int(limit.timestamp()) * MICROSECONDS_PER_SECOND)
         if doubtful := next((each for each in found if each["time"] == second), None):
             raise KingbusError(
                 f"the selection is not certain: the log has only the second of {doubtful['gtid']},"
@@ -138,27 +154,29 @@ def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
             )
 
 
-def _too_many_error(most: int) -> KingbusError:
+def _too_many_matches_error(most: int) -> KingbusError:
     return KingbusError(
         f"more than {most:,} transactions match, which are too many at once",
         hint="choose a shorter time; an undo can take the parts one by one, the newest first",
     )
 
 
-def _split_for_requests(gtids: GtidSet) -> Iterator[str]:
+def _split_gtid_set_for_requests(gtids: GtidSet) -> Iterator[str]:
     """Split a GTID set into strings that each fit into one request."""
-    part, room, group = GtidSet(), _SET_CHARS_MAX, None
+    part, room, group = GtidSet(), _GTID_SET_CHARS_MAX, None
     for uuid, tag, first, last in gtids.runs():
         if room <= 0:
-            yield text_for_search(part)
-            part, room, group = GtidSet(), _SET_CHARS_MAX, None
+            yield format_transaction_set(part)
+            part, room, group = GtidSet(), _GTID_SET_CHARS_MAX, None
         part.add(uuid, tag, first, last)
         room -= len(f"{first}..{last}:") + _GROUP_CHARS * (group != (uuid, tag))
         group = uuid, tag
-    yield text_for_search(part)
+    yield format_transaction_set(part)
 
 
-def _files_in_order(api: AdminClient, channel: str, found: list[Found]) -> dict[str, int]:
+def _rank_binlog_files(
+    api: AdminClient, channel: str, found: list[FoundTransaction]
+) -> dict[str, int]:
     """Map each file of the transactions `found` to its rank in the log.
 
     Neither file names nor GTIDs show the order of files, but a search for one GTID from each file
@@ -167,8 +185,8 @@ def _files_in_order(api: AdminClient, channel: str, found: list[Found]) -> dict[
     samples = {each["file"]: each["gtid"] for each in found}
     if len(samples) == 1:
         return dict.fromkeys(samples, 0)
-    text = text_for_search(transactions(",".join(samples.values())))
-    if len(text) > _SET_CHARS_MAX:
+    text = format_transaction_set(transactions(",".join(samples.values())))
+    if len(text) > _GTID_SET_CHARS_MAX:
         raise KingbusError(
             f"these GTIDs lie in {len(samples):,} files, which are too many at once",
             hint="choose by time, table or connection instead",
@@ -187,7 +205,7 @@ class _SearchResults:
     """
 
     def __init__(self, selection: Selection) -> None:
-        self.found: list[Found] = []
+        self.found: list[FoundTransaction] = []
         self.count = 0
         self._is_searched = bool(selection.conditions)
         self._connection = int(selection.conditions.get("connection", 0))
@@ -200,13 +218,13 @@ class _SearchResults:
         if (hit := line.get("found")) is None:
             return
         self.count += 1
-        if self.count > SELECTED_MAX:
-            raise _too_many_error(SELECTED_MAX)
-        if self._is_searched and hit["xa"] == ROLLED_BACK:
+        if self.count > SELECTED_TRANSACTIONS_MAX:
+            raise _too_many_matches_error(SELECTED_TRANSACTIONS_MAX)
+        if self._is_searched and hit["xa"] == XA_ROLLED_BACK_OUTCOME:
             return
-        self._check(hit)
+        self._check_transaction_usable(hit)
         self.found.append(
-            {"file": sys.intern(hit["file"]), **{key: hit[key] for key in _KEPT_FIELDS}}
+            {"file": sys.intern(hit["file"]), **{key: hit[key] for key in _KEPT_TRANSACTION_FIELDS}}
         )
         self._connections[hit["server_id"], hit.get("connection")] += 1
         for table in hit["tables"]:
@@ -216,10 +234,10 @@ class _SearchResults:
         self._uncounted += hit["rows"] is None
         self._xa += bool(hit["xa"])
 
-    def _check(self, hit: Found) -> None:
+    def _check_transaction_usable(self, hit: FoundTransaction) -> None:
         if not hit["gtid"]:
             raise KingbusError(f"the transaction at {hit['file']}:{hit['position']} has no GTID")
-        if hit["xa"] not in {None, COMMITTED}:
+        if hit["xa"] not in {None, XA_COMMITTED_OUTCOME}:
             raise KingbusError(
                 f"{hit['gtid']} is an XA transaction that was {hit['xa']}, not committed",
                 hint="XA RECOVER lists the transactions that XA ROLLBACK can still roll back",
@@ -229,7 +247,7 @@ class _SearchResults:
         if self._is_searched and (is_unread or is_other):
             raise KingbusError(f"{hit['gtid']} cannot be read, so it is unknown whether it matches")
 
-    def sum_up(self, summary: Summary) -> None:
+    def fill_summary(self, summary: Summary) -> None:
         times = [each["time"] for each in self.found if each["time"]]
         summary.transactions = len(self.found)
         summary.first = min(times, key=datetime.fromisoformat, default=None)
@@ -237,7 +255,9 @@ class _SearchResults:
         summary.connection_count = len(self._connections)
         summary.connections = [
             {"server_id": server, "connection": connection, "transactions": count}
-            for (server, connection), count in self._connections.most_common(_CONNECTIONS_MAX)
+            for (server, connection), count in self._connections.most_common(
+                _LISTED_CONNECTIONS_MAX
+            )
         ]
         summary.tables = dict(self._tables.most_common())
         summary.rows = {kind: rows for kind, rows in self._rows.items() if rows}

@@ -8,13 +8,18 @@ from typing import Any
 
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.rows.definitions import Definition, definitions
-from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.foreign_keys import (
+    FOREIGN_KEY_COLUMNS_QUERY,
+    FOREIGN_KEY_RULES_QUERY,
+    ForeignKey,
+    parse_foreign_keys,
+)
 from kingbus.servers.privileges import Grants
 from kingbus.statements.programs import may_write, tables_used
-from kingbus.statements.statement import KINDS, Table
-from kingbus.texts import sql_name
+from kingbus.statements.statement import CHANGE_KINDS, Table
+from kingbus.texts import quote_sql_identifier
 
-Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
+QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +40,7 @@ class Trigger:
     """
 
     @property
-    def reads_old(self) -> bool:
+    def reads_old_row(self) -> bool:
         return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
 
     def may_write_to(self, table: Table) -> bool:
@@ -45,21 +50,23 @@ class Trigger:
         name = re.escape(table.name.replace("`", "``"))
         return self.may_write and bool(re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body))
 
-    def adds_to(self, table: Table) -> bool:
+    def inserts_into_table(self, table: Table) -> bool:
         """Tell whether the trigger's body has an INSERT or REPLACE into this table."""
-        return self._names_after(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
+        return self._names_table_after_keywords(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
     def updates(self, table: Table) -> bool:
-        return self._names_after(r"UPDATE\s+(IGNORE\s+)?", table)
+        return self._names_table_after_keywords(r"UPDATE\s+(IGNORE\s+)?", table)
 
-    def removes_from(self, table: Table) -> bool:
-        return self._names_after(r"(DELETE\b[^;]*?\bFROM|REPLACE(\s+INTO)?)\s+", table)
+    def deletes_from_table(self, table: Table) -> bool:
+        return self._names_table_after_keywords(
+            r"(DELETE\b[^;]*?\bFROM|REPLACE(\s+INTO)?)\s+", table
+        )
 
-    def _names_after(self, words: str, table: Table) -> bool:
+    def _names_table_after_keywords(self, words: str, table: Table) -> bool:
         name = re.escape(table.name.replace("`", "``"))
         return bool(re.search(rf'(?i)\b{words}([^\s(]+\.)?[`"]?{name}(?![\w$])', self.body))
 
-    def may_set(self, column: str) -> bool:
+    def may_assign_column(self, column: str) -> bool:
         """Tell whether the trigger's body assigns to this column of the NEW row."""
         name = re.escape(column.replace("`", "``"))
         return bool(re.search(rf'(?i)\bNEW[`"]?\.[`"]?{name}[`"]?\s*:?=', self.body))
@@ -88,21 +95,23 @@ class TableStructure:
 
 
 def quoted(*names: str) -> str:
-    return ".".join(map(sql_name, names))
+    return ".".join(map(quote_sql_identifier, names))
 
 
-def in_sql(table: Table) -> str:
+def quote_table_name(table: Table) -> str:
     return quoted(table.schema, table.name)
 
 
 class Catalogue:
     """Reads table definitions, triggers and foreign keys from a server's information_schema."""
 
-    def __init__(self, ask: Ask, grants: Grants, *, is_mariadb: bool) -> None:
+    def __init__(self, ask: QueryFunction, grants: Grants, *, is_mariadb: bool) -> None:
         self._ask = ask
         self._is_mariadb = is_mariadb
         self.grants = grants
-        self.foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
+        self.foreign_keys = parse_foreign_keys(
+            ask(FOREIGN_KEY_COLUMNS_QUERY, ()), ask(FOREIGN_KEY_RULES_QUERY, ())
+        )
 
     def shape(self, table: Table) -> TableStructure | None:
         """Read a table's definition, and raise RefusedError if changes to the table cannot be
@@ -111,22 +120,22 @@ class Catalogue:
         Return None for a sequence, because an undo never sets back a sequence or an AUTO_INCREMENT
         counter.
         """
-        found = self._engine(table)
+        found = self._read_table_engine(table)
         if not found:
             raise RefusedError(f"{table} does not exist at the target, or this user may not see it")
         type_, engine, transactions = found[0]
         if type_ == "SEQUENCE":
             return None
-        self.check_unversioned(table)
+        self.check_not_system_versioned(table)
         if transactions != "YES":
             raise RefusedError(
                 f"{table} ({engine or type_}) has no transactions, so an undo could stop halfway"
             )
-        return self.read_any_table(table)
+        return self.read_table_structure(table)
 
-    def check_unversioned(self, table: Table) -> None:
+    def check_not_system_versioned(self, table: Table) -> None:
         """Raise RefusedError for a system-versioned table."""
-        if self._is_mariadb and "SYSTEM VERSIONED" in self._table_types(table).values():
+        if self._is_mariadb and "SYSTEM VERSIONED" in self._read_table_types(table).values():
             raise RefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
                 hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
@@ -135,10 +144,11 @@ class Catalogue:
     def is_readable(self, table: Table) -> bool:
         """Tell whether `table` is an ordinary table that this user may read."""
         return (
-            self.grants.allow("SELECT", table) and "BASE TABLE" in self._table_types(table).values()
+            self.grants.allow("SELECT", table)
+            and "BASE TABLE" in self._read_table_types(table).values()
         )
 
-    def read_any_table(self, table: Table) -> TableStructure:
+    def read_table_structure(self, table: Table) -> TableStructure:
         """Read the definition of an existing table, whatever its engine. Raises InexactError."""
         names = (table.schema, table.name)
         parts = self._ask(
@@ -170,14 +180,14 @@ class Catalogue:
             shows_triggers=self.grants.allow("TRIGGER", table),
             parents=tuple(key for key in self.foreign_keys if key.child == table),
             children=tuple(key for key in self.foreign_keys if key.parent == table),
-            descendants=self._descendants(table),
+            descendants=self._descendant_foreign_keys(table),
         )
 
     def columns(self, table: Table) -> list[Definition]:
         """Read a table's column definitions. Raises InexactError."""
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
 
-    def leading_columns(self, table: Table) -> set[str]:
+    def read_first_index_columns(self, table: Table) -> set[str]:
         """Return the lower-case name of the first column of each of the table's indexes."""
         found = self._ask(
             "SELECT column_name FROM information_schema.statistics"
@@ -191,18 +201,21 @@ class Catalogue:
 
         The text is a clause that can follow "NAME, " in a message.
         """
-        return self._why_may_be_view(name, self._table_types(name))
+        return self._why_may_be_view(name, self._read_table_types(name))
 
     def why_writing_may_spread(self, name: Table) -> str:
         """Return why writing to this table may change other tables, or an empty string if it
         cannot.
         """
-        listed = self._table_types(name)
+        listed = self._read_table_types(name)
         if doubt := self._why_may_be_view(name, listed):
             return doubt
         for table in listed:
             if not self.grants.allow("TRIGGER", table):
-                return f"whose triggers this user cannot see without TRIGGER ON {in_sql(table)}"
+                return (
+                    "whose triggers this user cannot see without "
+                    f"TRIGGER ON {quote_table_name(table)}"
+                )
             for trigger in self.triggers(table):
                 if trigger.may_write:
                     return f"whose trigger {trigger.name} may change other tables"
@@ -222,7 +235,7 @@ class Catalogue:
         is_harmless = bodies and not any(may_write(body) for (body,) in bodies)
         return "" if is_harmless else "which may be a stored function that changes rows"
 
-    def rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
+    def describe_rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
         """Return why a rollback may not revert what triggers write for these changes, or an empty
         string.
         """
@@ -234,7 +247,10 @@ class Catalogue:
         while ahead:
             at, fired = ahead.pop()
             if not self.grants.allow("TRIGGER", at):
-                return f"this user cannot see the triggers of {at} without TRIGGER ON {in_sql(at)}"
+                return (
+                    f"this user cannot see the triggers of {at} "
+                    f"without TRIGGER ON {quote_table_name(at)}"
+                )
             for trigger in self.triggers(at):
                 if trigger.kind not in fired or not trigger.may_write:
                     continue
@@ -242,18 +258,18 @@ class Catalogue:
                 if used is None or trigger.is_opaque:
                     return f"trigger {trigger.name} on {at} does not show which tables it changes"
                 for other in sorted(used - seen, key=str):
-                    if [row[2] for row in self._engine(other)] != ["YES"]:
+                    if [row[2] for row in self._read_table_engine(other)] != ["YES"]:
                         return (
                             f"trigger {trigger.name} on {at} uses {other}, "
                             "which this user does not see as a table with transactions"
                         )
-                    if self._draws_from_sequence(other):
+                    if self._has_sequence_default(other):
                         return f"trigger {trigger.name} on {at} uses {other}, which has a sequence"
                     seen.add(other)
-                    ahead.append((other, KINDS))
+                    ahead.append((other, CHANGE_KINDS))
         return ""
 
-    def _draws_from_sequence(self, table: Table) -> bool:
+    def _has_sequence_default(self, table: Table) -> bool:
         return bool(
             self._ask(
                 "SELECT 1 FROM information_schema.columns WHERE table_schema = %s"
@@ -262,7 +278,7 @@ class Catalogue:
             )
         )
 
-    def _engine(self, table: Table) -> Sequence[tuple[Any, ...]]:
+    def _read_table_engine(self, table: Table) -> Sequence[tuple[Any, ...]]:
         """Query the table's type, its engine, and whether the engine supports transactions."""
         return self._ask(
             "SELECT t.table_type, t.engine, e.transactions FROM information_schema.tables t"
@@ -271,7 +287,7 @@ class Catalogue:
             (table.schema, table.name),
         )
 
-    def _table_types(self, name: Table) -> dict[Table, str]:
+    def _read_table_types(self, name: Table) -> dict[Table, str]:
         """Return the type of the table or view with this name, keyed by the server's spelling of
         the name.
         """
@@ -290,7 +306,7 @@ class Catalogue:
             return ""
         return f"which this user cannot see without SELECT, TRIGGER ON {quoted(name.schema)}.*"
 
-    def _descendants(self, table: Table) -> tuple[ForeignKey, ...]:
+    def _descendant_foreign_keys(self, table: Table) -> tuple[ForeignKey, ...]:
         tables = {table}
         while more := {key.child for key in self.foreign_keys if key.parent in tables} - tables:
             tables |= more

@@ -21,21 +21,27 @@ from kingbus.procedures.shared.observations import (
     SettingsBeforeFence,
     is_temporary,
 )
-from kingbus.procedures.shared.read_only import has_started_read_only, would_reopen_unprotected
-from kingbus.procedures.shared.record import Records, record_of
+from kingbus.procedures.shared.read_only import has_started_read_only, would_write_without_semi_sync
+from kingbus.procedures.shared.record import PromotionRecordStore, parse_promotion_record
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerError, ServerLostError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.semi_sync import SWITCH_ON
+from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import leads_to
-from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, OPEN, SWITCHED
-from kingbus.texts import shell_word
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.promotion import (
+    OPEN,
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_SWITCHED,
+)
+from kingbus.texts import quote_shell_word
 
 LOCK: Final = "kingbus_promotion"
 """The named lock that a command or guard holds at the candidate while promoting it."""
-_RESTORE_LOCK: Final = "kingbus_call_off"
+_CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
 _RESTORE_WAIT_SECONDS: Final = 8
 LOGIN_SECONDS: Final = 2.0
 
@@ -55,22 +61,26 @@ def call_off(
     if data is None or data["state"] not in OPEN:
         report("no promotion is under way")
         return []
-    record = record_of(data)
-    if record.state == SWITCHED:
-        to, user = shell_word(record.candidate), shell_word(account.user)
+    record = parse_promotion_record(data)
+    if record.state == PROMOTION_SWITCHED:
+        to, user = quote_shell_word(record.candidate), quote_shell_word(account.user)
         raise PromotionError(
             f"the relay has changed to {record.candidate}, so its promotion cannot be called off",
             hint=f"finish it: kingbus source failover --to {to} --promote {user}",
         )
     with closing(account.at(record.candidate, login_seconds=LOGIN_SECONDS)) as candidate:
         relay = Relay(member, Request(to=record.candidate, channel=channel))
-        if only_if_abandoned and record.state == BEGUN and _may_still_be_running(candidate, relay):
+        if (
+            only_if_abandoned
+            and record.state == PROMOTION_BEGUN
+            and _may_still_be_running(candidate, relay)
+        ):
             raise ConcurrentPromotionError(f"somebody may be promoting {record.candidate}")
-        records = Records(member, channel)
-        record = records.advance(record, CALLING_OFF)
-        confirm = partial(records.confirm_last, record)
+        records = PromotionRecordStore(member, channel)
+        record = records.advance(record, PROMOTION_CALLING_OFF)
+        confirm = partial(records.check_is_latest_promotion, record)
         state = relay.state()
-        reopened = partial(relay.note_reopened, state)
+        reopened = partial(relay.record_source_writable_again, state)
         notes = restore(
             record,
             state,
@@ -81,7 +91,7 @@ def call_off(
             reopened=reopened,
             suspect=relay.suspect,
         )
-        records.advance(record, CALLED_OFF)
+        records.advance(record, PROMOTION_CALLED_OFF)
     report(f"the promotion of {record.candidate} is called off")
     return notes
 
@@ -125,13 +135,13 @@ def restore(
             notes.append(f"{before.address} stays read-only: it has lost transactions")
             continue
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
-            obstacles = _unfence(server, before, relay, report, confirm, suspect)
+            obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
         if not obstacles and "read_only" not in before.were_on:
             reopened(before.address)
         notes += obstacles
     try:
         _lock_for_call_off(candidate, confirm)
-        _resume(candidate, record, relay, report)
+        _resume_candidate_replication(candidate, record, relay, report)
     except ServerError as error:
         rejoin = account.command("rejoin", record.candidate)
         notes.append(f"{error}; semi-sync may be on there, which would stop its applier: {rejoin}")
@@ -144,14 +154,14 @@ def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
     This keeps a caller that was suspended from undoing a later promotion. While the caller holds
     the lock, nobody else completes the call-off, and a long suspension ends the caller's session.
     """
-    if not server.holds(_RESTORE_LOCK, seconds=_RESTORE_WAIT_SECONDS):
+    if not server.holds(_CALL_OFF_LOCK_NAME, seconds=_RESTORE_WAIT_SECONDS):
         raise ConcurrentPromotionError(
             f"somebody else is calling the promotion off at {server.address}"
         )
     confirm()
 
 
-def _unfence(
+def _restore_writability(
     server: Server,
     before: SettingsBeforeFence,
     relay: RelayState,
@@ -168,9 +178,9 @@ def _unfence(
         restoring = statements.unfence_statements(facts, before)
         if has_started_read_only(facts) and (reason := suspect(server, facts)):
             return [f"{before.address} stays read-only, because it is suspect: {reason}"]
-        if would_reopen_unprotected(relay, before, facts):
+        if would_write_without_semi_sync(relay, before, facts):
             why = f"{before.address} has restarted without semi-sync, so it stays read-only"
-            by_hand = f"run there: {'; '.join(restoring)}; and then: {SWITCH_ON}"
+            by_hand = f"run there: {'; '.join(restoring)}; and then: {ENABLE_SEMI_SYNC_COMMAND}"
             return [f"{why}. A guard makes it writable. Without a guard, {by_hand}"]
         if restoring:
             server.perform(restoring)
@@ -181,7 +191,7 @@ def _unfence(
     return []
 
 
-def _resume(
+def _resume_candidate_replication(
     candidate: Server, record: PromotionRecord, relay: RelayState, report: Callable[[str], None]
 ) -> None:
     """Return the candidate to its work as a replica. A temporary channel that was added for
@@ -189,13 +199,13 @@ def _resume(
     """
     state = look(candidate)
     if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
-        candidate.perform(statements.switching_off(state))
+        candidate.perform(statements.disable_semi_sync_statements(state))
         report(f"switched semi-sync off again at {state.address}")
     if any(map(is_temporary, state.links)):
         return
     upstream = relay.upstream | {before.address for before in record.fenced}
     for link in state.links:
         is_cut = link.applies and link.receives == "No" and not link.receive_error
-        if is_cut and leads_to(link, upstream):
+        if is_cut and channel_connects_to(link, upstream):
             candidate.ask(statements.start(state.dialect, link.name))
             report(f"{state.address} receives from {link.address} again")

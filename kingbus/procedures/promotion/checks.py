@@ -7,14 +7,14 @@ from typing import Final
 
 from kingbus.procedures.promotion.scene import (
     PromotionSnapshot,
-    former_names,
+    can_skip_fencing_old_source,
+    is_candidate_already_promoted,
     is_fenced,
-    is_in_use,
-    links_to,
-    needs_no_fence,
-    our_links,
+    list_channels_to_server,
+    list_relay_or_source_channels,
+    list_unclassified_channels,
+    old_source_address_and_uuid,
     required_semi_sync,
-    unclassified_links,
 )
 from kingbus.procedures.shared import rights
 from kingbus.procedures.shared.observations import (
@@ -23,12 +23,18 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
-from kingbus.source.choice.fitness import CLOSE_SECONDS, Flaw, judge, leads_to, unlogged
+from kingbus.source.choice.fitness import (
+    CAUGHT_UP_LAG_SECONDS,
+    Flaw,
+    channel_connects_to,
+    judge,
+    unlogged,
+)
 from kingbus.state.instances import Instance
-from kingbus.state.promotion import BEGUN, SWITCHED
-from kingbus.texts import shell_word
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SWITCHED
+from kingbus.texts import quote_shell_word
 
-_MAKE_REACHABLE: Final = (
+_UNREACHABLE_SOURCE_HINT: Final = (
     "make the login work there, or kill it (kill -9, or power off; an orderly shutdown would "
     "confirm commits that wait for semi-sync); --accept-loss leaves it as it is"
 )
@@ -40,13 +46,13 @@ def check(scene: PromotionSnapshot) -> None:
     check_candidate(scene)
     # If an earlier promotion could not make its candidate writable, abandon that server only for a
     # candidate that has nearly caught up.
-    is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CLOSE_SECONDS
+    is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CAUGHT_UP_LAG_SECONDS
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
     # A source that is back, even read-only, is better than a candidate that may need minutes to
     # catch up, since a guard makes the source writable.
     if scene.by_guard and is_back and old.state is not None and not _stays_read_only(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
-    if _would_hide_restart(scene):
+    if _would_fence_hide_restart(scene):
         raise PromotionError(
             f"{old.address} has restarted during the promotion, and is suspect",
             hint="repeat the command",
@@ -58,10 +64,12 @@ def check(scene: PromotionSnapshot) -> None:
             )
     if scene.accepts_loss:
         return
-    if old.reach is Reachability.HIDDEN and not (relay.is_changed or needs_no_fence(scene)):
+    if old.reach is Reachability.HIDDEN and not (
+        relay.is_changed or can_skip_fencing_old_source(scene)
+    ):
         raise PromotionError(
             f"the old source is alive, but cannot be made read-only from here: {old.why}",
-            hint=_MAKE_REACHABLE,
+            hint=_UNREACHABLE_SOURCE_HINT,
         )
     if (
         relay.known_loss
@@ -84,7 +92,7 @@ def _stays_read_only(scene: PromotionSnapshot) -> bool:
     return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
 
 
-def _would_hide_restart(scene: PromotionSnapshot) -> bool:
+def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
     """Return whether a fence would let a later call-off make a suspect source writable.
 
     This happens if the record says that the source was writable, but the source has since restarted
@@ -92,7 +100,12 @@ def _would_hide_restart(scene: PromotionSnapshot) -> bool:
     it. A new promotion records the source's current state instead.
     """
     old, record = scene.old, scene.relay.promotion
-    if not scene.is_old_suspect or old.state is None or record is None or record.state != BEGUN:
+    if (
+        not scene.is_old_suspect
+        or old.state is None
+        or record is None
+        or record.state != PROMOTION_BEGUN
+    ):
         return False
     notes = (each for each in record.fenced if each.address == old.address)
     was_writable = any("read_only" not in each.were_on for each in notes)
@@ -102,23 +115,25 @@ def _would_hide_restart(scene: PromotionSnapshot) -> bool:
 def check_candidate(scene: PromotionSnapshot) -> None:
     """Raise PromotionError if the candidate is unfit, regardless of the old source's state."""
     new = scene.new
-    if new.unlogged and scene.upstreams and not is_in_use(scene):
+    if new.unlogged and scene.upstreams and not is_candidate_already_promoted(scene):
         # Refuse a candidate that does not log replicated changes, because the relay would miss its
         # primary's last transactions.
         _, reason, hint = unlogged(new)
         raise PromotionError(reason, hint=hint)
-    ours = frozenset(link.address for link in our_links(scene))
+    ours = frozenset(link.address for link in list_relay_or_source_channels(scene))
     # The leader checks the other fields of the candidate's recorded entry when the promotion
     # begins.
     entry = Instance(
         address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
     )
-    found = judge(entry, new, scene.verdict, ours=ours, waived=set(_waived_flaws(scene)))
+    found = judge(
+        entry, new, scene.verdict, ours=ours, waived=set(_tolerated_candidate_flaws(scene))
+    )
     if found.verdict == "unfit":
         raise PromotionError(found.reason, hint=found.hint)
 
 
-def _waived_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
+def _tolerated_candidate_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
     """Yield the candidate's flaws that do not block this promotion, because the run repairs them,
     waits for them to pass, or is unaffected.
     """
@@ -133,9 +148,9 @@ def _waived_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
         yield Flaw.LOG_FILTERS
     if scene.relay.is_changed and not scene.verdict.missing:
         yield Flaw.UNLOGGED
-    if is_in_use(scene):
+    if is_candidate_already_promoted(scene):
         yield from set(Flaw) - {Flaw.UNSUPPORTED, Flaw.PRIVILEGES, Flaw.PLUGIN}
-    elif scene.relay.is_changed and record is not None and record.state == SWITCHED:
+    elif scene.relay.is_changed and record is not None and record.state == PROMOTION_SWITCHED:
         # Tolerate these flaws once the relay has switched to the candidate, because a refusal would
         # leave every server read-only.
         yield from (Flaw.FILTERS, Flaw.LOG_FILTERS, Flaw.SKIPS, Flaw.DELAYED)
@@ -145,23 +160,24 @@ def _check_upstreams(scene: PromotionSnapshot) -> None:
     """Refuse if a primary from which the candidate gets its data would stay writable."""
     new, relay = scene.new, scene.relay
     for old in scene.upstreams:
-        is_heard = any(link.receives == "Yes" for link in links_to(scene, old))
+        is_heard = any(link.receives == "Yes" for link in list_channels_to_server(scene, old))
         if old.reach is Reachability.HIDDEN or (old.reach is Reachability.LOST and is_heard):
             raise PromotionError(
                 f"{new.address} replicates from {old.address}, which is alive, but cannot be "
                 f"made read-only from here: {old.why}",
-                hint=_MAKE_REACHABLE,
+                hint=_UNREACHABLE_SOURCE_HINT,
             )
-    known = {new.address, new.uuid, *relay.own, *former_names(relay)}
+    known = {new.address, new.uuid, *relay.own, *old_source_address_and_uuid(relay)}
     known |= {old.address for old in scene.upstreams}
-    further = [(new.address, link) for link in unclassified_links(scene)]
+    further = [(new.address, link) for link in list_unclassified_channels(scene)]
     states = [old.state for old in scene.upstreams if old.state]
     further += [(state.address, link) for state in states for link in state.links]
     for address, link in further:
-        if link.receives == "Yes" and not leads_to(link, frozenset(known)):
+        if link.receives == "Yes" and not channel_connects_to(link, frozenset(known)):
             raise PromotionError(
                 f"{address} replicates from {link.address}, which is alive and would go on taking "
                 "writes, but is not the relay's source",
                 hint="if it has other data, --accept-loss leaves it as it is. Otherwise pull from "
-                f"it first, and repeat: kingbus source failover --to {shell_word(link.address)}",
+                "it first, and repeat: kingbus source failover "
+                f"--to {quote_shell_word(link.address)}",
             )

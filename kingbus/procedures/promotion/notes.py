@@ -2,9 +2,9 @@
 I/O.
 """
 
-from kingbus.procedures.promotion.scene import PromotionSnapshot, other_links
+from kingbus.procedures.promotion.scene import PromotionSnapshot, list_unrelated_channels
 from kingbus.procedures.shared.observations import OldSourceState, Reachability
-from kingbus.procedures.shared.sets import gtids_beyond, short
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Account
 from kingbus.source.choice.fitness import named
@@ -30,7 +30,7 @@ def final_notes(scene: PromotionSnapshot, account: Account) -> list[str]:
     notes = [
         f"{scene.new.address} still replicates from {link.address}, which is not a source of the "
         "relay"
-        for link in other_links(scene)
+        for link in list_unrelated_channels(scene)
     ]
     for old in (scene.old, *scene.upstreams):
         is_left_to_guard = scene.by_guard and scene.is_cut_off and old is scene.old
@@ -60,8 +60,10 @@ def _old_source_notes(scene: PromotionSnapshot, old: OldSourceState, account: Ac
         return notes
     notes = []
     had = scene.relay.executed.union(scene.new.executed)
-    if not state.links and (left := gtids_beyond(state, state.executed, had)):
-        notes.append(f"{old.address} has transactions that the relay lacks: {short(left)}")
+    if not state.links and (left := subtract_known_gtids(state, state.executed, had)):
+        notes.append(
+            f"{old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
+        )
     if state.binlog_filters:
         filters = named(state.binlog_filters)
         notes.append(f"{old.address} has {filters}, so some of its data is on no other server")

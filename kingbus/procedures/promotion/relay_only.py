@@ -6,16 +6,16 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import CandidateData, FailoverData
 from kingbus.errors import KingbusError
-from kingbus.procedures.loop import Loop, NotReadyError, TimeIsOverError
+from kingbus.procedures.loop import DeadlinePassedError, Loop, NotReadyError
 from kingbus.procedures.member import NO_REPLY, UNAVAILABLE, Member
-from kingbus.procedures.shared.next_source import SOURCE_REFUSED, Request
-from kingbus.texts import shell_word
+from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, Request
+from kingbus.texts import quote_shell_word
 
 POLL_SECONDS = 1.0
 """The pause between polls of the candidate. It is long because the relay compares transactions for
 each poll.
 """
-CLOSE_SECONDS: Final = 2
+SWITCH_LAG_SECONDS_MAX: Final = 2
 """The largest replication lag at which the relay switches to a new source. The new source catches
 up while the relay waits for it.
 """
@@ -60,8 +60,8 @@ class RelayFailover:
         """
         to = self._request.to
         try:
-            self._loop.run(self._turn)
-        except TimeIsOverError as error:
+            self._loop.run(self._poll_and_switch_if_ready)
+        except DeadlinePassedError as error:
             if self._is_unsure:
                 raise KingbusError(
                     f"the time is over, and it is unknown whether the relay pulls from {to}",
@@ -72,8 +72,8 @@ class RelayFailover:
         assert self._reply is not None, "the last turn has changed the source"
         return self._reply
 
-    def _turn(self) -> str | None:
-        found = self._compare()
+    def _poll_and_switch_if_ready(self) -> str | None:
+        found = self._compare_candidate_with_relay()
         before, self._missing = self._missing, found["missing_gtid_set"] or ""
         if _should_switch(found, before=before):
             try:
@@ -82,11 +82,11 @@ class RelayFailover:
                 self._reply = self._request.change(self._member.api, is_repeatable=True)
             except AdminApiError as error:
                 self._is_unsure |= error.status in {NO_REPLY, UNAVAILABLE}
-                if error.status != SOURCE_REFUSED:
+                if error.status != SOURCE_REFUSED_HTTP_STATUS:
                     raise
                 # Compare again, because the refusal may only mean that the candidate did not catch
                 # up in time.
-                found = self._compare()
+                found = self._compare_candidate_with_relay()
                 if found["verdict"] not in {"behind", "unreachable"}:
                     raise
             else:
@@ -96,7 +96,7 @@ class RelayFailover:
             self._has_attached = True
         return self._describe_candidate(found)
 
-    def _compare(self) -> CandidateData:
+    def _compare_candidate_with_relay(self) -> CandidateData:
         """Ask the relay to compare the candidate with its log. Raises KingbusError if the candidate
         is unfit.
         """
@@ -118,7 +118,7 @@ class RelayFailover:
         return f"{missing}{late}; {found['reason']}{hint}"
 
 
-def wait_until_pulled(member: Member, channel: str, address: str) -> None:
+def wait_until_relay_replicates(member: Member, channel: str, address: str) -> None:
     """Wait until the relay pulls from the server at `address`. Raises KingbusError after
     `PULL_SECONDS_MAX`.
     """
@@ -131,10 +131,10 @@ def wait_until_pulled(member: Member, channel: str, address: str) -> None:
 
     try:
         Loop(member, PULL_SECONDS_MAX, lambda _: None).run(turn)
-    except TimeIsOverError as error:
+    except DeadlinePassedError as error:
         raise KingbusError(
             f"the relay does not pull from {address} yet, so the hook has not run: {error}",
-            hint=f"repeat the command with --to {shell_word(address)} --wait 120s",
+            hint=f"repeat the command with --to {quote_shell_word(address)} --wait 120s",
         ) from error
 
 
@@ -162,4 +162,4 @@ def _should_switch(found: CandidateData, *, before: str) -> bool:
         return True
     behind = found["seconds_behind"]
     has_moved = bool(before) and found["missing_gtid_set"] != before
-    return has_moved and behind is not None and behind <= CLOSE_SECONDS
+    return has_moved and behind is not None and behind <= SWITCH_LAG_SECONDS_MAX

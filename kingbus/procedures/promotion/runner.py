@@ -13,25 +13,25 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.loop import Loop, NotReadyError, TimeIsOverError
+from kingbus.procedures.loop import DeadlinePassedError, Loop, NotReadyError
 from kingbus.procedures.member import Member
 from kingbus.procedures.promotion import notes, steps
 from kingbus.procedures.promotion.call_off import LOCK, restore
 from kingbus.procedures.promotion.scene import (
     PromotionSnapshot,
     StepKind,
-    is_in_use,
+    candidate_tls_settings,
+    is_candidate_already_promoted,
     is_wiped,
-    our_links,
+    list_channels_to_other_primaries,
+    list_channels_to_relay,
+    list_relay_or_source_channels,
     required_semi_sync,
-    tls_of,
-    to_relay,
-    upstream_links,
     was_unprotected,
 )
 from kingbus.procedures.promotion.steps import Step
 from kingbus.procedures.shared import events, old_source, relay_users, rights, statements
-from kingbus.procedures.shared.next_source import CONFLICT, SOURCE_REFUSED, Request
+from kingbus.procedures.shared.next_source import CONFLICT, SOURCE_REFUSED_HTTP_STATUS, Request
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
     OldSourceState,
@@ -44,43 +44,50 @@ from kingbus.procedures.shared.observations import (
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.read_only import has_started_read_only
-from kingbus.procedures.shared.record import Records
+from kingbus.procedures.shared.record import PromotionRecordStore
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.sets import gtids_beyond
-from kingbus.procedures.shared.sightings import SightingReporter, sighting_of
+from kingbus.procedures.shared.sets import subtract_known_gtids
+from kingbus.procedures.shared.sightings import SightingReporter, build_server_observation
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account
-from kingbus.source.choice.fitness import Judgement, leads_to, newer_version_warning
-from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE, OPEN, SWITCHED
-from kingbus.texts import add_command
+from kingbus.source.choice.fitness import Judgement, channel_connects_to, newer_version_warning
+from kingbus.state.promotion import (
+    OPEN,
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_DONE,
+    PROMOTION_SWITCHED,
+)
+from kingbus.texts import instance_add_command
 
 ANSWER_SECONDS_MAX: Final = 10.0
-STARVED_SECONDS: Final = 2.0
+REATTACH_AFTER_IDLE_SECONDS: Final = 2.0
 """How long a candidate may receive nothing before it is attached to the relay again.
 
 The limit doubles with each new attachment, because a large event shows no progress while it
 arrives.
 """
-FINISH_SECONDS: Final = 30.0
+FINISH_GRACE_SECONDS: Final = 30.0
 """The time granted for finishing after the change of source, even past the timeout, because no
 server is writable until then.
 """
-ABSENT_SECONDS: Final = 5.0
+CANDIDATE_SILENCE_SECONDS: Final = 5.0
 """How long an automatic failover waits for a candidate replica that no longer answers."""
-STUCK_SECONDS: Final = 10.0
+NO_PROGRESS_TIMEOUT_SECONDS: Final = 10.0
 """How long an automatic failover waits for a candidate replica that answers but applies nothing."""
-OUTAGE_SECONDS: Final = 10.0
+RELAY_OUTAGE_WAIT_SECONDS: Final = 10.0
 """How long a guard's promotion waits for an unreachable relay. A leader election takes less time
 than this.
 """
-RATE_SECONDS: Final = 2.0
+APPLY_RATE_WINDOW_SECONDS: Final = 2.0
 """The time over which the candidate's progress is measured."""
 
 
-class _OutageError(ConcurrentPromotionError):
+class _RelayOutageError(ConcurrentPromotionError):
     """A guard suspends its promotion without undoing it, because the relay is down.
 
     An operator may run `semi-sync off` meanwhile. Only the guard's main loop checks for evidence of
@@ -120,7 +127,7 @@ class Promotion:
         self._report = report
         self._to = options.request.to
         self._relay = Relay(member, options.request)
-        self._records = Records(member, options.request.channel)
+        self._records = PromotionRecordStore(member, options.request.channel)
         self._record: PromotionRecord | None = None
         self._new_reporter = SightingReporter(member, options.request.channel)
         self._old_reporter = SightingReporter(member, options.request.channel)
@@ -162,10 +169,10 @@ class Promotion:
         """
         try:
             self._run_loop()
-        except _OutageError:
+        except _RelayOutageError:
             raise
         except (KingbusError, KeyboardInterrupt):
-            self.notes = self._give_up()
+            self.notes = self._call_off_after_failure()
             raise
         finally:
             self._disconnect()
@@ -180,7 +187,7 @@ class Promotion:
     def _run_loop(self) -> None:
         try:
             self._loop.run(self._turn)
-        except TimeIsOverError as error:
+        except DeadlinePassedError as error:
             kind = PromotionError if self._may_be_changed else NotReadyError
             hint = "repeat the same command to continue from here" if self._may_be_changed else ""
             raise kind(f"the time is over: {error}", hint=hint) from error
@@ -190,22 +197,28 @@ class Promotion:
         description of what to wait for.
         """
         began = time.monotonic()
-        if self._options.by_guard and began - (self._relay_lost_at or began) > OUTAGE_SECONDS:
-            raise _OutageError(f"the promotion of {self._to} waits until the relay is back")
+        if (
+            self._options.by_guard
+            and began - (self._relay_lost_at or began) > RELAY_OUTAGE_WAIT_SECONDS
+        ):
+            raise _RelayOutageError(f"the promotion of {self._to} waits until the relay is back")
         try:
             if not self._new.holds(LOCK):
                 taken = f"another command or a guard is promoting {self._to}"
                 if self._options.by_guard:
                     raise ConcurrentPromotionError(taken)
                 return taken
-            scene = self._scene = self._observe()
+            scene = self._scene = self._observe_relay_and_servers()
             self._observed_at, self._relay_lost_at = time.monotonic(), None
             step = steps.next_step(scene)
-            if self._record is None and self._begin(scene).is_cut_off != scene.is_cut_off:
+            if (
+                self._record is None
+                and self._record_promotion_start(scene).is_cut_off != scene.is_cut_off
+            ):
                 scene = self._scene = replace(scene, is_cut_off=not scene.is_cut_off)
                 step = steps.next_step(scene)
             if step.kind is StepKind.DONE:
-                self._finish(scene)
+                self._finish_promotion(scene)
                 return None
             if step.kind is not StepKind.WAIT:
                 return self._take(step, scene)
@@ -220,7 +233,10 @@ class Promotion:
         except ServerError as error:
             if self._scene is None or not (isinstance(error, ServerLostError) or error.is_full):
                 raise
-            if self._options.by_guard and time.monotonic() - self._observed_at > ABSENT_SECONDS:
+            if (
+                self._options.by_guard
+                and time.monotonic() - self._observed_at > CANDIDATE_SILENCE_SECONDS
+            ):
                 raise  # Give up on this server, so that the guard can try another candidate.
             return str(error)
 
@@ -228,25 +244,29 @@ class Promotion:
         """Raise PromotionError if a guard's candidate makes no progress, so that the guard can try
         the next candidate.
         """
-        is_stuck = self._observed_at - self._progress_at > STUCK_SECONDS
+        is_stuck = self._observed_at - self._progress_at > NO_PROGRESS_TIMEOUT_SECONDS
         # Keep waiting for a backlog on a temporary channel: giving up would remove the channel, and
         # one long transaction would never be applied.
-        has_backlog = not self._attachments and any(link.has_backlog for link in our_links(scene))
+        has_backlog = not self._attachments and any(
+            link.has_backlog for link in list_relay_or_source_channels(scene)
+        )
         is_its_turn = scene.relay.is_changed or has_backlog
-        if scene.by_guard and is_stuck and is_its_turn and not is_in_use(scene):
+        if scene.by_guard and is_stuck and is_its_turn and not is_candidate_already_promoted(scene):
             raise PromotionError(
-                f"{self._to} has made no progress for {STUCK_SECONDS:.0f} s: {why}"
+                f"{self._to} has made no progress for {NO_PROGRESS_TIMEOUT_SECONDS:.0f} s: {why}"
             )
 
     # -- the record -------------------------------------------------------------------------
 
-    def _begin(self, scene: PromotionSnapshot) -> PromotionRecord:
+    def _record_promotion_start(self, scene: PromotionSnapshot) -> PromotionRecord:
         """Record the promotion in the relay's log, before anything is changed at a server."""
         relay, last = scene.relay, scene.relay.promotion
-        if is_in_use(scene) and (last is None or last.state not in OPEN):
+        if is_candidate_already_promoted(scene) and (last is None or last.state not in OPEN):
             # The candidate is already in use as the source, so only the old source remains to be
             # handled.
-            self._record = PromotionRecord(state=DONE, replaces=relay.former, candidate=self._to)
+            self._record = PromotionRecord(
+                state=PROMOTION_DONE, replaces=relay.former, candidate=self._to
+            )
             return self._record
         versions = {
             at: row.get("version") or "" for at, row in self._relay.instances(relay).items()
@@ -276,7 +296,11 @@ class Promotion:
         """
         if self._record is None or not self._record.id:
             return
-        if last is None or last.id != self._record.id or last.state in {CALLING_OFF, CALLED_OFF}:
+        if (
+            last is None
+            or last.id != self._record.id
+            or last.state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}
+        ):
             raise PromotionError("the promotion was called off", hint="kingbus source status")
         self._record = last
 
@@ -290,17 +314,19 @@ class Promotion:
         The relay's change of source normally records this. This method is needed if the relay
         pulled from the candidate from the start.
         """
-        if self._record is not None and self._record.state == BEGUN:
-            self._advance(SWITCHED)
+        if self._record is not None and self._record.state == PROMOTION_BEGUN:
+            self._advance(PROMOTION_SWITCHED)
 
     # -- observing --------------------------------------------------------------------------
 
-    def _observe(self) -> PromotionSnapshot:
+    def _observe_relay_and_servers(self) -> PromotionSnapshot:
         relay, new = self._relay.state(), look(self._new)
         self._follow(relay.promotion)
         if self._scene is None:
-            self._origin = self._new.read_only_origin(new.dialect)
-            self._upstreams = [link.address for link in upstream_links(relay, new)]
+            self._origin = self._new.find_read_only_origin(new.dialect)
+            self._upstreams = [
+                link.address for link in list_channels_to_other_primaries(relay, new)
+            ]
         elif new.started != self._scene.new.started:
             # Abort an automatic failover, because the restarted candidate may have lost its data
             # and must be judged again.
@@ -309,13 +335,17 @@ class Promotion:
             # Repeat all steps, because the restart may have undone settings such as semi-sync.
             self._done.clear()
         if relay.is_changed:
-            self._note_change()
+            self._record_source_change()
         self._begin_observing_old(relay)
-        verdict = self._verdict(relay, new)
-        old = self._observe_old(self._former, new)
+        verdict = self._fetch_candidate_verdict(relay, new)
+        old = self._observe_old_source(self._former, new)
         if self._record is None:
             self._abandons = self._is_earlier_promotion_stuck(relay, old)
-        if old.state is not None and self._is_cut_off(relay) and is_wiped(relay, old.state):
+        if (
+            old.state is not None
+            and self._was_source_lost_safely(relay)
+            and is_wiped(relay, old.state)
+        ):
             old = OldSourceState(reach=Reachability.GONE, address=old.address)
         # Check the old source's semi-sync only once, before making it read-only changes those
         # settings.
@@ -323,7 +353,7 @@ class Promotion:
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
             self._was_unprotected = was_unprotected(old.state, verified_start=started)
-        upstreams = [self._observe_old(e, new) for e in self._upstreams if e != self._former]
+        upstreams = [self._observe_old_source(e, new) for e in self._upstreams if e != self._former]
         now = time.monotonic()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not (verdict.missing or relay.is_changed):
@@ -336,21 +366,21 @@ class Promotion:
             upstreams=tuple(upstreams),
             accepts_loss=self._options.request.accept_loss,
             done=frozenset(self._done),
-            is_starved=now - self._progress_at > STARVED_SECONDS * 2**self._attachments,
+            is_starved=now - self._progress_at > REATTACH_AFTER_IDLE_SECONDS * 2**self._attachments,
             is_late=now >= self._late_at,
             seconds_left=self._loop.seconds_left,
-            apply_rate=self._apply_rate(now, new.executed.count()),
-            is_cut_off=self._is_cut_off(relay),
+            apply_rate=self._measure_apply_rate(now, new.executed.count()),
+            is_cut_off=self._was_source_lost_safely(relay),
             by_guard=self._options.by_guard,
             abandons=self._abandons,
             was_unprotected=bool(self._was_unprotected),
             suspect=self._new_reporter.suspect(
-                self._new, sighting_of(new, relay.own | relay.upstream)
+                self._new, build_server_observation(new, relay.own | relay.upstream)
             ),
-            is_old_suspect=self._is_suspect(relay, old),
+            is_old_suspect=self._may_old_source_lack_rows(relay, old),
         )
 
-    def _is_suspect(self, relay: RelayState, old: OldSourceState) -> bool:
+    def _may_old_source_lack_rows(self, relay: RelayState, old: OldSourceState) -> bool:
         """Return whether an old source that has come back during the promotion may have lost rows
         in its crash.
         """
@@ -359,24 +389,33 @@ class Promotion:
         if not (self._options.by_guard or has_started_read_only(old.state)):
             return False
         server = self._olds[old.address].server
-        return bool(self._old_reporter.suspect(server, sighting_of(old.state, frozenset())))
+        return bool(
+            self._old_reporter.suspect(server, build_server_observation(old.state, frozenset()))
+        )
 
     def _is_earlier_promotion_stuck(self, relay: RelayState, old: OldSourceState) -> bool:
         """Return whether an earlier promotion switched the relay to another candidate, but failed
         to make that server writable.
         """
         last = relay.promotion
-        if last is None or last.state != SWITCHED or relay.is_changed or not relay.keeps_instances:
+        if (
+            last is None
+            or last.state != PROMOTION_SWITCHED
+            or relay.is_changed
+            or not relay.keeps_instances
+        ):
             return False
         if old.state is None:
             return self._options.by_guard
-        if old.state.is_writable and not any(leads_to(e, relay.own) for e in old.state.links):
+        if old.state.is_writable and not any(
+            channel_connects_to(e, relay.own) for e in old.state.links
+        ):
             return False
         # A guard has just failed to promote that server, and a hanging statement of that attempt
         # may still hold the lock.
         return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
 
-    def _is_cut_off(self, relay: RelayState) -> bool:
+    def _was_source_lost_safely(self, relay: RelayState) -> bool:
         """Return whether the old source became unreachable while semi-sync ensured that the relay
         had all its confirmed commits.
 
@@ -388,15 +427,15 @@ class Promotion:
         is_own = last is not None and last.state in OPEN and last.candidate == self._to
         return self._options.by_guard or (last is not None and is_own and last.is_cut_off)
 
-    def _apply_rate(self, now: float, count: int) -> float:
+    def _measure_apply_rate(self, now: float, count: int) -> float:
         applied = self._applied
         applied.append((now, count))
-        while len(applied) > 2 and now - applied[1][0] >= RATE_SECONDS:
+        while len(applied) > 2 and now - applied[1][0] >= APPLY_RATE_WINDOW_SECONDS:
             applied.popleft()
         since, had = applied[0]
         return (count - had) / (now - since) if now > since else 0.0
 
-    def _verdict(self, relay: RelayState, new: Facts) -> Judgement:
+    def _fetch_candidate_verdict(self, relay: RelayState, new: Facts) -> Judgement:
         """Return the relay's judgement of the candidate.
 
         Each judgement makes the relay compare transactions, which the change of source does again.
@@ -404,7 +443,11 @@ class Promotion:
         an error.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
-        if self._scene is None or is_amiss or gtids_beyond(new, relay.executed, new.executed):
+        if (
+            self._scene is None
+            or is_amiss
+            or subtract_known_gtids(new, relay.executed, new.executed)
+        ):
             return self._relay.verdict(with_old_source=self._was_refused and not relay.is_changed)
         return Judgement(verdict="ready")
 
@@ -420,8 +463,8 @@ class Promotion:
                 self._olds[address] = OldSource(
                     self._options.account.at(
                         address,
-                        login_seconds=old_source.LOGIN_SECONDS,
-                        seconds=old_source.ANSWER_SECONDS,
+                        login_seconds=old_source.LOGIN_TIMEOUT_SECONDS,
+                        seconds=old_source.QUERY_TIMEOUT_SECONDS,
                     ),
                     uuid=relay.former_uuid if address == relay.former else "",
                     is_heard=partial(self._relay.can_reach, address),
@@ -429,7 +472,7 @@ class Promotion:
                 )
             self._olds[address].begin_observing()
 
-    def _observe_old(self, address: str, new: Facts) -> OldSourceState:
+    def _observe_old_source(self, address: str, new: Facts) -> OldSourceState:
         if not address:
             return OldSourceState(reach=Reachability.GONE)
         old = self._olds[address].observe(candidate=new.uuid)
@@ -438,10 +481,10 @@ class Promotion:
             self._report(f"the old source cannot be asked: {old.why}")
         return old
 
-    def _note_change(self) -> None:
+    def _record_source_change(self) -> None:
         if not self._has_changed:
             self._has_changed = self._may_be_changed = True
-            self._loop.grant(FINISH_SECONDS)
+            self._loop.grant(FINISH_GRACE_SECONDS)
 
     # -- steps ------------------------------------------------------------------------------
 
@@ -459,7 +502,7 @@ class Promotion:
             if step.kind is StepKind.ATTACH or not marks <= self._done:
                 self._progress_at = time.monotonic()
             self._done |= marks
-            self._loop.note_step()
+            self._loop.record_progress()
         return why
 
     def _perform(self, step: Step, scene: PromotionSnapshot) -> str:
@@ -468,7 +511,7 @@ class Promotion:
             case StepKind.FENCE | StepKind.EXPEL:
                 return self._stop_old_source(step, scene)
             case StepKind.CHANGE:
-                return self._change()
+                return self._switch_relay_to_candidate()
             case StepKind.INSTALL:
                 install_semi_sync(self._new, new)
                 self._report(f"installed the semi-sync plugin at {to}")
@@ -479,20 +522,20 @@ class Promotion:
                     statements.start_statements(new, step.links[0]), f"started replication at {to}"
                 )
             case StepKind.ATTACH:
-                self._attach(scene, step.links)
+                self._attach_candidate_to_relay(scene, step.links)
             case StepKind.RELEASE:
                 message = f"switched semi-sync off at {to}, whose applier waited for it"
-                self._run(statements.switching_off(new), message)
+                self._run(statements.disable_semi_sync_statements(new), message)
             case StepKind.CUT:
                 message = f"{to} receives nothing more from the old source"
                 self._run(statements.stop_receiving_statements(new.dialect, step.links), message)
             case StepKind.SEMI_SYNC:
-                self._switch_on(scene)
+                self._enable_candidate_semi_sync(scene)
             case StepKind.DETACH:
                 self._pass_point_of_no_return()
-                if scene.relay.keeps_instances and to_relay(scene):
-                    self._relay.keep_tls(tls_of(scene))
-                self._detach(new, step.links)
+                if scene.relay.keeps_instances and list_channels_to_relay(scene):
+                    self._relay.store_candidate_tls_settings(candidate_tls_settings(scene))
+                self._remove_candidate_channels(new, step.links)
             case _:
                 self._pass_point_of_no_return()
                 self._run(statements.make_writable_statements(new), f"{to} is writable")
@@ -502,12 +545,12 @@ class Promotion:
                     self.notes += notes.restart_notes(new, self._origin)
         return ""
 
-    def _run(self, each: Iterable[str] | statements.Undoable, message: str) -> None:
+    def _run(self, each: Iterable[str] | statements.StatementsWithUndo, message: str) -> None:
         # Allow a long timeout, because STOP REPLICA waits for the transaction that is being
         # applied.
         seconds = max(ANSWER_SECONDS_MAX, self._loop.seconds_left)
         if self._options.by_guard:
-            seconds = STUCK_SECONDS
+            seconds = NO_PROGRESS_TIMEOUT_SECONDS
         for statement in each:
             # Record the undo statements first, because a statement that gets no answer may still
             # have taken effect.
@@ -529,11 +572,11 @@ class Promotion:
             source.kill_blocked_writers()
             self._report(f"ended the sessions that still wrote at {old.address}")
             return ""
-        self._note_fence(
+        self._record_settings_before_fence(
             source, old.state, scene, is_primary=old in scene.upstreams or not scene.upstreams
         )
         self._held_up_at = self._held_up_at or time.monotonic()
-        waited = time.monotonic() - self._held_up_at + old_source.GRACE_SECONDS
+        waited = time.monotonic() - self._held_up_at + old_source.READ_ONLY_LOCK_WAIT_SECONDS
         kill_after = self._options.kill_after
         # Writes at a source that the relay has left or cannot reach are lost in any case, so its
         # sessions may be killed.
@@ -544,7 +587,7 @@ class Promotion:
         self._report(f"{old.address} is read-only")
         return ""
 
-    def _note_fence(
+    def _record_settings_before_fence(
         self, source: OldSource, state: Facts, scene: PromotionSnapshot, *, is_primary: bool
     ) -> None:
         """Record the server's settings before it is fenced, and the scheduled events that must run
@@ -552,14 +595,16 @@ class Promotion:
         """
         assert self._record is not None, "it begins before the first step"
         is_first = all(before.address != state.address for before in self._record.fenced)
-        schedule = events.schedule_at(source.server, state) if is_primary and is_first else None
+        schedule = (
+            events.read_scheduled_events(source.server, state) if is_primary and is_first else None
+        )
         if (
             schedule is not None
             and schedule.events
             and not (scene.relay.is_changed or scene.is_cut_off)
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
-                rights.check(server, rights.MOVE_EVENTS)
+                rights.check(server, rights.MOVE_EVENTS_PRIVILEGES)
         # Tell the relay each time before the source is made read-only, because a restart may have
         # cleared a read-only setting that an operator made.
         if state.address == scene.relay.source:
@@ -569,7 +614,9 @@ class Promotion:
                 self._record, SettingsBeforeFence.of(state), schedule
             )
 
-    def _attach(self, scene: PromotionSnapshot, links: Sequence[ReplicaStatus]) -> None:
+    def _attach_candidate_to_relay(
+        self, scene: PromotionSnapshot, links: Sequence[ReplicaStatus]
+    ) -> None:
         new, turn = scene.new, self._attachments
         if self._options.attach is not None and not turn:
             self._attachments += 1
@@ -581,8 +628,8 @@ class Promotion:
                 f"{self._to} lacks transactions of the relay, and no member listens for replicas",
                 hint="kingbus server start on one of them",
             )
-        name = statements.channel_for(new)
-        by_hand = f"attach it with `{add_command(self._to)}`, and repeat the command"
+        name = statements.temporary_channel_name(new)
+        by_hand = f"attach it with `{instance_add_command(self._to)}`, and repeat the command"
         if any(link.name == name and link not in links for link in new.links):
             raise PromotionError(
                 f"{self._to} lacks transactions of the relay, and its only channel leads elsewhere",
@@ -595,20 +642,24 @@ class Promotion:
                 hint=by_hand,
             )
         user, password = self._relay.create_user(
-            relay_users.PROMOTION, new.server_id, otherwise=by_hand
+            relay_users.PROMOTION_USER_PREFIX, new.server_id, otherwise=by_hand
         )
         node, self._created = nodes[turn % len(nodes)], user
         self._attachments += 1
         entry = self._relay.instances(scene.relay).get(self._to)
-        tls = tls_of(scene) or (entry and entry.get("tls")) or any(e.lacks_tls for e in links)
+        tls = (
+            candidate_tls_settings(scene)
+            or (entry and entry.get("tls"))
+            or any(e.lacks_tls for e in links)
+        )
         self._run(
-            statements.attaching(
+            statements.attach_to_relay_statements(
                 new, links, self._relay.sources, node, user=user, password=password, tls=tls
             ),
             f"attached {self._to} to the relay at {node}, as {user}",
         )
 
-    def _switch_on(self, scene: PromotionSnapshot) -> None:
+    def _enable_candidate_semi_sync(self, scene: PromotionSnapshot) -> None:
         new, required = scene.new, required_semi_sync(scene)
         assert new.semi_sync is not None, "the plugin is installed"
         assert required is not None, "the step is due"
@@ -617,7 +668,7 @@ class Promotion:
         )
         now = {**new.semi_sync.settings, **settings}
         self._run(
-            statements.switching_on(new, settings),
+            statements.enable_semi_sync_statements(new, settings),
             f"semi-sync is on at {self._to}: {now.get('wait_point')}, timeout {now['timeout']} ms",
         )
         if not required:
@@ -638,26 +689,26 @@ class Promotion:
                 f"put the semi-sync settings into the configuration of {self._to}: {lines}"
             )
 
-    def _change(self) -> str:
+    def _switch_relay_to_candidate(self) -> str:
         assert self._record is not None, "it begins before the first step"
         was_unsure, self._may_be_changed = self._may_be_changed, True
         try:
             request = replace(self._options.request, promotion=self._record.id)
             request.change(self._member.api, is_repeatable=True)
         except AdminApiError as error:
-            if not error.status or error.status > SOURCE_REFUSED:
+            if not error.status or error.status > SOURCE_REFUSED_HTTP_STATUS:
                 raise
             self._may_be_changed = was_unsure
-            if error.status != SOURCE_REFUSED:
+            if error.status != SOURCE_REFUSED_HTTP_STATUS:
                 raise
             self._was_refused = True
             # Keep waiting, because the next poll shows whether the relay's refusal is final.
             return error.explain()
-        self._note_change()
+        self._record_source_change()
         self._report(f"the relay's source is {self._to}")
         return ""
 
-    def _detach(self, new: Facts, links: Sequence[ReplicaStatus]) -> None:
+    def _remove_candidate_channels(self, new: Facts, links: Sequence[ReplicaStatus]) -> None:
         names = [link.name for link in links]
         self._run(statements.detach_statements(new.dialect, names), f"detached {self._to}")
         if new.dialect.has_source_lists:
@@ -668,7 +719,7 @@ class Promotion:
 
     # -- the end ----------------------------------------------------------------------------
 
-    def _finish(self, scene: PromotionSnapshot) -> None:
+    def _finish_promotion(self, scene: PromotionSnapshot) -> None:
         assert self._record is not None, "it begins before the first step"
         schedule = self._record.schedule
         if schedule is not None and schedule.events:
@@ -676,18 +727,18 @@ class Promotion:
             self.notes += failures
             if not failures:
                 self._report(f"scheduled events run at {self._to}: {events.named(schedule.events)}")
-        is_new = self._record.state != DONE
+        is_new = self._record.state != PROMOTION_DONE
         self._pass_point_of_no_return()
-        self._advance(DONE)
+        self._advance(PROMOTION_DONE)
         self._relay.note_start(scene.relay, scene.new)
         if schedule is None and is_new:
-            self.notes += self._unknown_events(scene.new)
-        self._retire_events(scene)
-        if user := self._relay.drop_user(relay_users.PROMOTION, scene.new.server_id):
+            self.notes += self._notes_on_unmoved_events(scene.new)
+        self._disable_old_source_events(scene)
+        if user := self._relay.drop_user(relay_users.PROMOTION_USER_PREFIX, scene.new.server_id):
             self._report(f"dropped the relay's user {user}")
         self.notes += notes.final_notes(scene, self._options.account)
 
-    def _unknown_events(self, new: Facts) -> list[str]:
+    def _notes_on_unmoved_events(self, new: Facts) -> list[str]:
         if not new.grants.allow("EVENT"):
             return ["scheduled events, if there are any, were not moved: the user lacks EVENT"]
         if not (found := events.replicated(self._new)):
@@ -695,32 +746,36 @@ class Promotion:
         unknown = f"only the old source knows which scheduled events ran: {events.named(found)}"
         return [f"{unknown}. Enable those at {self._to}: ALTER DEFINER = ... EVENT ... ENABLE"]
 
-    def _retire_events(self, scene: PromotionSnapshot) -> None:
+    def _disable_old_source_events(self, scene: PromotionSnapshot) -> None:
         assert self._record is not None, "it begins before the first step"
         before = {each.address: each.were_on for each in self._record.fenced}
         for old in (scene.old, *scene.upstreams):
             if old.state is not None and old.state.dialect.is_mariadb and old.address in before:
                 source, was_on = self._olds[old.address], "event_scheduler" in before[old.address]
                 source.unlock()
-                self.notes += events.retire(source.server, old.state, was_on=was_on)
+                self.notes += events.stop_events_at_old_source(
+                    source.server, old.state, was_on=was_on
+                )
 
-    def _give_up(self) -> list[str]:
+    def _call_off_after_failure(self) -> list[str]:
         """Call off a failed promotion if that is still possible, and return notes that describe the
         servers' state.
         """
         record, scene = self._record, self._scene
-        if record is None or scene is None or record.state == DONE:
+        if record is None or scene is None or record.state == PROMOTION_DONE:
             return []
         # Drop all connections, because an interrupt may have left one in the middle of a statement.
         self._disconnect()
         call_off = f"`{self._options.account.command('call-off')}`"
         # If the relay's new source still replicates from its own primary, the promotion can be
         # undone even after the change of source.
-        is_open = record.state == BEGUN and (not self._may_be_changed or bool(self._upstreams))
+        is_open = record.state == PROMOTION_BEGUN and (
+            not self._may_be_changed or bool(self._upstreams)
+        )
         is_recorded = False
         try:
             if record.id:
-                record, is_recorded = self._records.advance(record, CALLING_OFF), True
+                record, is_recorded = self._records.advance(record, PROMOTION_CALLING_OFF), True
         except AdminApiError as error:
             is_open = self._was_called_off(record) if error.status == CONFLICT else is_open
         if not (is_open or is_recorded):
@@ -734,11 +789,11 @@ class Promotion:
             # If the relay did not record the call-off, ignore its errors and rely on this run's own
             # record.
             with nullcontext() if is_recorded else suppress(AdminApiError):
-                self._records.confirm_last(record)
+                self._records.check_is_latest_promotion(record)
 
         def reopened(address: str) -> None:
             if is_recorded:
-                self._relay.note_reopened(scene.relay, address)
+                self._relay.record_source_writable_again(scene.relay, address)
 
         try:
             account = self._options.account
@@ -753,7 +808,7 @@ class Promotion:
                 suspect=self._relay.suspect,
             )
             if is_recorded:
-                self._records.advance(record, CALLED_OFF)
+                self._records.advance(record, PROMOTION_CALLED_OFF)
         except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:
@@ -770,7 +825,10 @@ class Promotion:
         with suppress(KingbusError):
             relay = self._relay.state()
             last = relay.promotion
-            is_over = last is not None and (last.id, last.state) == (record.id, CALLED_OFF)
+            is_over = last is not None and (last.id, last.state) == (
+                record.id,
+                PROMOTION_CALLED_OFF,
+            )
             return is_over and relay.source == record.replaces
         return False
 

@@ -8,11 +8,15 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kingbus.procedures.shared.observations import OldSourceState, RelayState, is_temporary
-from kingbus.procedures.shared.sets import gtids_beyond
+from kingbus.procedures.shared.sets import subtract_known_gtids
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import SAFE_SETTINGS, TIMEOUT_SECONDS_MIN, waits_longer
-from kingbus.source.choice.fitness import Judgement, leads_to
+from kingbus.servers.semi_sync import (
+    SAFE_SETTINGS,
+    SAFE_TIMEOUT_SECONDS_MIN,
+    blocks_commits_at_least,
+)
+from kingbus.source.choice.fitness import Judgement, channel_connects_to
 
 
 class StepKind(Enum):
@@ -39,7 +43,8 @@ class PromotionSnapshot:
     `done` holds the steps that this run has taken, each with the name of its channel or server, or
     "". `is_starved` means that the candidate has neither received nor applied anything for some
     time. `is_late` means that half of the timeout has passed. `old` is the relay's source before
-    the change. `upstreams` are the servers that `upstream_links` selected when the run began.
+    the change. `upstreams` are the servers that `list_channels_to_other_primaries` selected when
+    the run began.
     """
 
     relay: RelayState
@@ -72,14 +77,16 @@ class PromotionSnapshot:
     """
 
 
-def is_in_use(scene: PromotionSnapshot) -> bool:
+def is_candidate_already_promoted(scene: PromotionSnapshot) -> bool:
     """Return whether the candidate is already promoted, so that applications may be writing
     there.
     """
-    return scene.relay.is_changed and not scene.new.guards and not our_links(scene)
+    return (
+        scene.relay.is_changed and not scene.new.guards and not list_relay_or_source_channels(scene)
+    )
 
 
-def needs_no_fence(scene: PromotionSnapshot) -> bool:
+def can_skip_fencing_old_source(scene: PromotionSnapshot) -> bool:
     """Return whether the promotion may skip making the old source read-only, because that server
     was never made writable or no longer exists.
     """
@@ -91,7 +98,7 @@ def was_unprotected(old: Facts, *, verified_start: int) -> bool:
     """Return whether a source has restarted, and may have accepted commits before semi-sync was
     switched on again.
     """
-    return verified_start not in {0, old.started} and old.may_have_switched
+    return verified_start not in {0, old.started} and old.may_have_toggled_semi_sync
 
 
 def is_wiped(relay: RelayState, old: Facts) -> bool:
@@ -101,10 +108,12 @@ def is_wiped(relay: RelayState, old: Facts) -> bool:
         # GTIDs because those commits have not finished.
         return False
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
-    return is_new and not old.links and bool(gtids_beyond(old, relay.executed, old.executed))
+    return (
+        is_new and not old.links and bool(subtract_known_gtids(old, relay.executed, old.executed))
+    )
 
 
-def holds_only_unconfirmed(scene: PromotionSnapshot) -> bool:
+def are_extra_commits_unconfirmed(scene: PromotionSnapshot) -> bool:
     """Return whether all commits that only the old source has are still unconfirmed to their
     clients.
 
@@ -143,7 +152,9 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
         # The old source's commits were safe. Ignore its current settings, which a restart may have
         # weakened.
         if scene.by_guard:  # a guard replaces only a source whose commits could not time out
-            known = [each for each in known if waits_longer(each, TIMEOUT_SECONDS_MIN)]
+            known = [
+                each for each in known if blocks_commits_at_least(each, SAFE_TIMEOUT_SECONDS_MIN)
+            ]
         return next((each for each in known if each.get("enabled") == "ON"), SAFE_SETTINGS)
     if (old := scene.old.state) is not None:
         known.insert(0, {} if old.semi_sync is None else old.semi_sync.settings)
@@ -155,7 +166,7 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
 # -- the candidate's channels ---------------------------------------------------------------
 
 
-def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
+def list_channels_to_other_primaries(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
     """Return the replication channels of the server being promoted that lead to another primary
     than the relay's source. The promotion replaces those primaries too.
 
@@ -164,61 +175,74 @@ def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
     already the relay's source, only its default channel counts, and even that does not once the
     candidate has replaced another source and is writable.
     """
-    links = [link for link in new.links if not _is_relayed(relay, link)]
-    if listed := [link for link in links if leads_to(link, relay.upstream)]:
-        return tuple(link for link in listed if not leads_to(link, former_names(relay)))
+    links = [link for link in new.links if not _is_channel_to_relay(relay, link)]
+    if listed := [link for link in links if channel_connects_to(link, relay.upstream)]:
+        return tuple(
+            link
+            for link in listed
+            if not channel_connects_to(link, old_source_address_and_uuid(relay))
+        )
     if len(new.links) != 1 or not links:
         return ()
     may_be_left = relay.is_changed and (links[0].name or (relay.former and not new.guards))
     return () if may_be_left else (links[0],)
 
 
-def unclassified_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_unclassified_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     """Return the candidate's channels for which it is unclear whether they lead to its primary or
     to an unrelated source.
     """
-    if our_links(scene) or any(kind is StepKind.DETACH for kind, _ in scene.done):
+    if list_relay_or_source_channels(scene) or any(
+        kind is StepKind.DETACH for kind, _ in scene.done
+    ):
         return ()
-    is_promoted = is_in_use(scene) and bool(scene.relay.former)
+    is_promoted = is_candidate_already_promoted(scene) and bool(scene.relay.former)
     return tuple(link for link in scene.new.links if not (is_promoted and link.name))
 
 
-def former_names(relay: RelayState) -> frozenset[str]:
+def old_source_address_and_uuid(relay: RelayState) -> frozenset[str]:
     return frozenset((relay.former, relay.former_uuid)) - {""}
 
 
-def _is_relayed(relay: RelayState, link: ReplicaStatus) -> bool:
-    return is_temporary(link) or leads_to(link, relay.own)
+def _is_channel_to_relay(relay: RelayState, link: ReplicaStatus) -> bool:
+    return is_temporary(link) or channel_connects_to(link, relay.own)
 
 
-def to_relay(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
-    return tuple(link for link in scene.new.links if _is_relayed(scene.relay, link))
+def list_channels_to_relay(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+    return tuple(link for link in scene.new.links if _is_channel_to_relay(scene.relay, link))
 
 
-def tls_of(scene: PromotionSnapshot) -> Mapping[str, str]:
+def candidate_tls_settings(scene: PromotionSnapshot) -> Mapping[str, str]:
     """Return the TLS settings with which the candidate connects to the relay."""
-    return next((link.tls for link in sorted(to_relay(scene), key=is_temporary) if link.tls), {})
-
-
-def links_to(scene: PromotionSnapshot, old: OldSourceState) -> tuple[ReplicaStatus, ...]:
-    return tuple(link for link in scene.new.links if link.address == old.address)
-
-
-def direct_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
-    relayed = to_relay(scene)
-    upstream = scene.relay.upstream | {old.address for old in scene.upstreams}
-    return tuple(
-        link for link in scene.new.links if link not in relayed and leads_to(link, upstream)
+    return next(
+        (link.tls for link in sorted(list_channels_to_relay(scene), key=is_temporary) if link.tls),
+        {},
     )
 
 
-def our_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
-    return (*to_relay(scene), *direct_links(scene))
+def list_channels_to_server(
+    scene: PromotionSnapshot, old: OldSourceState
+) -> tuple[ReplicaStatus, ...]:
+    return tuple(link for link in scene.new.links if link.address == old.address)
 
 
-def other_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_channels_to_sources(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+    relayed = list_channels_to_relay(scene)
+    upstream = scene.relay.upstream | {old.address for old in scene.upstreams}
+    return tuple(
+        link
+        for link in scene.new.links
+        if link not in relayed and channel_connects_to(link, upstream)
+    )
+
+
+def list_relay_or_source_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+    return (*list_channels_to_relay(scene), *list_channels_to_sources(scene))
+
+
+def list_unrelated_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     """Return the candidate's channels that lead neither to the relay nor to one of its sources. A
     promotion leaves them unchanged.
     """
-    ours = our_links(scene)
+    ours = list_relay_or_source_channels(scene)
     return tuple(link for link in scene.new.links if link not in ours)

@@ -16,14 +16,14 @@ from kingbus.procedures.promotion.checks import check
 from kingbus.procedures.promotion.scene import (
     PromotionSnapshot,
     StepKind,
-    direct_links,
-    holds_only_unconfirmed,
+    are_extra_commits_unconfirmed,
+    is_candidate_already_promoted,
     is_fenced,
-    is_in_use,
-    links_to,
-    our_links,
+    list_channels_to_relay,
+    list_channels_to_server,
+    list_channels_to_sources,
+    list_relay_or_source_channels,
     required_semi_sync,
-    to_relay,
 )
 from kingbus.procedures.shared.observations import (
     OldSourceState,
@@ -31,13 +31,13 @@ from kingbus.procedures.shared.observations import (
     Reachability,
     is_temporary,
 )
-from kingbus.procedures.shared.sets import gtids_beyond, short
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.source.choice.fitness import CLOSE_SECONDS
-from kingbus.texts import seed_command, shell_word
+from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS
+from kingbus.texts import instance_seed_command, quote_shell_word
 
-OUTAGE_SECONDS_MAX: Final = 10.0
+WRITE_OUTAGE_SECONDS_MAX: Final = 10.0
 """The old source stays writable as long as the candidate would need more than this time to catch
 up.
 """
@@ -60,7 +60,7 @@ def next_step(scene: PromotionSnapshot) -> Step:
     check(scene)
     # After the change of source, a running receiver proves that the candidate is reachable, and may
     # occupy the account's only connection.
-    if scene.verdict.verdict == "unreachable" and not _is_pulled_from(scene):
+    if scene.verdict.verdict == "unreachable" and not _is_relay_reading_candidate(scene):
         return Step(StepKind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
         if old.reach is Reachability.FULL and not (scene.accepts_loss or scene.relay.is_changed):
@@ -69,17 +69,21 @@ def next_step(scene: PromotionSnapshot) -> Step:
         # Install the plugin first, because a binlog dump uses semi-sync only if the plugin was
         # installed when the dump began.
         return Step(StepKind.INSTALL)
-    return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
+    return (
+        _next_step_after_switch(scene)
+        if scene.relay.is_changed
+        else _next_step_before_switch(scene)
+    )
 
 
-def _is_pulled_from(scene: PromotionSnapshot) -> bool:
+def _is_relay_reading_candidate(scene: PromotionSnapshot) -> bool:
     return scene.relay.is_changed and scene.relay.status == "running"
 
 
-def _before_change(scene: PromotionSnapshot) -> Step:
-    relay, direct = scene.relay, direct_links(scene)
+def _next_step_before_switch(scene: PromotionSnapshot) -> Step:
+    relay, direct = scene.relay, list_channels_to_sources(scene)
     is_fed = any(link.receives == "Yes" for link in direct)
-    if relay.status in {"stopped", "error"} and not is_fed and _unrelayed_gtids(scene):
+    if relay.status in {"stopped", "error"} and not is_fed and _gtids_only_at_old_source(scene):
         raise PromotionError(
             f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
             + (relay.error or "the receiver is stopped"),
@@ -89,7 +93,7 @@ def _before_change(scene: PromotionSnapshot) -> Step:
         _apply_relay_log_step(scene)
         or _catch_up_step(scene)
         or _fence_step_when_ready(scene)
-        or _drain_step(scene)
+        or _wait_for_old_source_step(scene)
     )
     if step := step or _upstream_drain_step(scene):
         return step
@@ -107,9 +111,9 @@ def _before_change(scene: PromotionSnapshot) -> Step:
     return _enable_semi_sync_step(scene) or Step(StepKind.CHANGE)
 
 
-def _after_change(scene: PromotionSnapshot) -> Step:
+def _next_step_after_switch(scene: PromotionSnapshot) -> Step:
     new, relay = scene.new, scene.relay
-    direct = direct_links(scene)
+    direct = list_channels_to_sources(scene)
     if (
         step := _old_source_fence_step(scene)
         or _apply_relay_log_step(scene)
@@ -118,7 +122,7 @@ def _after_change(scene: PromotionSnapshot) -> Step:
         return step
     if step := _upstream_drain_step(scene):
         return step
-    if not is_in_use(scene) and (step := _drain_step_after_change(scene)):
+    if not is_candidate_already_promoted(scene) and (step := _fetch_last_transactions_step(scene)):
         return step
     if receiving := tuple(link for link in direct if link.receives != "No"):
         return Step(StepKind.CUT, links=receiving)
@@ -126,7 +130,7 @@ def _after_change(scene: PromotionSnapshot) -> Step:
         return _lag_wait_step(scene)
     if step := _enable_semi_sync_step(scene):
         return step
-    if links := (*to_relay(scene), *direct):
+    if links := (*list_channels_to_relay(scene), *direct):
         return Step(StepKind.DETACH, links=links)
     if relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
@@ -173,13 +177,20 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         if old.state is None:
             continue
         stopping = _fence_step(scene, old)
-        left = GtidSet() if scene.accepts_loss else gtids_beyond(old.state, old.state.executed, had)
+        left = (
+            GtidSet()
+            if scene.accepts_loss
+            else subtract_known_gtids(old.state, old.state.executed, had)
+        )
         if not left:
             if stopping is not None:
                 return stopping
             continue
-        why = f"{old.address} has transactions that {scene.new.address} lacks: {short(left)}"
-        link = next(iter(links_to(scene, old)), None)
+        why = (
+            f"{old.address} has transactions that {scene.new.address} "
+            f"lacks: {abbreviate_gtid_set(left)}"
+        )
+        link = next(iter(list_channels_to_server(scene, old)), None)
         if link is None or (link.receives == "No" and (StepKind.START, link.name) in scene.done):
             raise PromotionError(
                 f"{why}; {(link and link.receive_error) or 'it does not receive them'}",
@@ -187,8 +198,12 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
             )
         if not link.applies or link.receives == "No":
             return _start_channel_once(scene, StepKind.START, link)
-        is_close = link.seconds_behind <= CLOSE_SECONDS or (scene.is_late and not scene.is_starved)
-        is_close = is_close and _applies_soon(scene, _count(old.state, left, had))
+        is_close = link.seconds_behind <= CAUGHT_UP_LAG_SECONDS or (
+            scene.is_late and not scene.is_starved
+        )
+        is_close = is_close and _can_apply_within_outage(
+            scene, _count_missing_transactions(old.state, left, had)
+        )
         if stopping is not None and link.receives == "Yes" and is_close:
             return stopping
         why += f"; {link.receive_error}" if link.receive_error else ""
@@ -206,26 +221,30 @@ def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
         return first
     verdict = scene.verdict
     if verdict.missing:
-        flows = any(link.applies and link.receives == "Yes" for link in our_links(scene))
-        is_close = verdict.seconds_behind is not None and verdict.seconds_behind <= CLOSE_SECONDS
+        flows = any(
+            link.applies and link.receives == "Yes" for link in list_relay_or_source_channels(scene)
+        )
+        is_close = (
+            verdict.seconds_behind is not None and verdict.seconds_behind <= CAUGHT_UP_LAG_SECONDS
+        )
         # Stop waiting for a small lag once half of the timeout has passed, because a replica that
         # is slower than the source catches up only after the writes have stopped.
         is_due = is_close or (scene.is_late and not scene.is_starved)
-        if not (flows and is_due and _applies_soon(scene, verdict.missing)):
+        if not (flows and is_due and _can_apply_within_outage(scene, verdict.missing)):
             return _lag_wait_step(scene)
     return step
 
 
-def _applies_soon(scene: PromotionSnapshot, transactions: int) -> bool:
+def _can_apply_within_outage(scene: PromotionSnapshot, transactions: int) -> bool:
     """Return whether the candidate, at its measured rate, would apply this many transactions within
     an acceptable outage.
     """
     return transactions <= scene.apply_rate * min(
-        OUTAGE_SECONDS_MAX, max(0.1, scene.seconds_left / 2)
+        WRITE_OUTAGE_SECONDS_MAX, max(0.1, scene.seconds_left / 2)
     )
 
 
-def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
+def _count_missing_transactions(server: Facts, left: GtidSet, had: GtidSet) -> int:
     """Count the missing transactions in `left`. A MariaDB GTID set holds only last sequence
     numbers, so there the count is their distance from the received GTIDs in `had`.
     """
@@ -235,47 +254,47 @@ def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
     return sum(last - ends.end_of(key) for key, _, _, last in left.runs())
 
 
-def _unrelayed_gtids(scene: PromotionSnapshot) -> GtidSet:
+def _gtids_only_at_old_source(scene: PromotionSnapshot) -> GtidSet:
     """Return the transactions that only the old source has. The relay checks this too, but may be
     unable to reach that server.
     """
     old = scene.old.state
-    if old is None or scene.accepts_loss or holds_only_unconfirmed(scene):
+    if old is None or scene.accepts_loss or are_extra_commits_unconfirmed(scene):
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
         # Report nothing as missing, because the old source has reused GTIDs and the relay cannot
         # replicate from it any more.
         return GtidSet()
-    return gtids_beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
+    return subtract_known_gtids(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
 
-def _drain_step(scene: PromotionSnapshot) -> Step | None:
-    left = _unrelayed_gtids(scene)
+def _wait_for_old_source_step(scene: PromotionSnapshot) -> Step | None:
+    left = _gtids_only_at_old_source(scene)
     if not left:
         return None
-    why = f"{scene.old.address} has transactions that the relay lacks: {short(left)}"
+    why = f"{scene.old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
     if scene.relay.status != "running":
         why += f"; the receiver: {scene.relay.error or scene.relay.status}"
     return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without them)")
 
 
-def _drain_step_after_change(scene: PromotionSnapshot) -> Step | None:
+def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
     """Return the next step to fetch the old source's last transactions after the relay has
     switched, or None if there are none.
 
     At this point only the candidate's own channel can still fetch them.
     """
-    waiting = _drain_step(scene)
+    waiting = _wait_for_old_source_step(scene)
     if waiting is None:
         return None
-    for link in direct_links(scene):
+    for link in list_channels_to_sources(scene):
         is_on = link.applies and link.receives != "No"
         return waiting if is_on else _start_channel_once(scene, StepKind.START, link)
     raise PromotionError(
         f"{scene.old.address} has transactions that {scene.new.address} and the relay lack: "
-        + short(_unrelayed_gtids(scene)),
+        + abbreviate_gtid_set(_gtids_only_at_old_source(scene)),
         hint="add --accept-loss to go on without them, or get them first: "
-        f"kingbus source failover --to {shell_word(scene.old.address)}",
+        f"kingbus source failover --to {quote_shell_word(scene.old.address)}",
     )
 
 
@@ -285,7 +304,7 @@ def _drain_step_after_change(scene: PromotionSnapshot) -> Step | None:
 def _has_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
     if link.received is None:
         return link.has_backlog
-    return bool(gtids_beyond(scene.new, link.received, scene.new.executed))
+    return bool(subtract_known_gtids(scene.new, link.received, scene.new.executed))
 
 
 def _has_unrelayed_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
@@ -295,12 +314,14 @@ def _has_unrelayed_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> boo
     if link.received is None:
         return link.has_backlog
     return bool(
-        gtids_beyond(scene.new, link.received, scene.relay.executed.union(scene.new.executed))
+        subtract_known_gtids(
+            scene.new, link.received, scene.relay.executed.union(scene.new.executed)
+        )
     )
 
 
 def _apply_relay_log_step(scene: PromotionSnapshot) -> Step | None:
-    for link in direct_links(scene):
+    for link in list_channels_to_sources(scene):
         if not link.applies and _has_unrelayed_backlog(scene, link):
             return _start_channel_once(scene, StepKind.APPLY, link)
     return None
@@ -323,16 +344,20 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
     """Return the step that gets a lagging candidate its missing transactions, or None if they are
     already on their way.
     """
-    if not scene.verdict.missing or is_in_use(scene):
+    if not scene.verdict.missing or is_candidate_already_promoted(scene):
         return None
     own = scene.new.semi_sync
     if own is not None and own.is_enabled and own.waiting and not own.clients:
         return Step(StepKind.RELEASE)
-    if any(link.applies and _has_backlog(scene, link) for link in our_links(scene)):
+    if any(
+        link.applies and _has_backlog(scene, link) for link in list_relay_or_source_channels(scene)
+    ):
         return None
-    usable = [link for link in to_relay(scene) if is_temporary(link)] or [*to_relay(scene)]
+    usable = [link for link in list_channels_to_relay(scene) if is_temporary(link)] or [
+        *list_channels_to_relay(scene)
+    ]
     if not usable and _has_live_upstream(scene):
-        usable = [*direct_links(scene)]
+        usable = [*list_channels_to_sources(scene)]
     if not usable:
         return _attach_step(scene)
     link = usable[0]
@@ -344,7 +369,7 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
         raise PromotionError(
             f"{scene.new.address} cannot get what it lacks from the relay: {link.receive_error}",
             hint="promote another server, or rebuild it from a replica: "
-            + seed_command(scene.new.address),
+            + instance_seed_command(scene.new.address),
         )
     if link.receives == "No" or scene.is_starved:
         return _attach_step(scene)
@@ -353,13 +378,13 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
 
 def _attach_step(scene: PromotionSnapshot) -> Step:
     new = scene.new
-    has_all = not gtids_beyond(new, scene.relay.executed, new.executed)
+    has_all = not subtract_known_gtids(new, scene.relay.executed, new.executed)
     if new.dialect.is_mariadb and has_all and scene.is_starved:
         raise PromotionError(
             f"{new.address} has applied all that the relay has, but its binary log lacks the end",
             hint=scene.verdict.hint or "let it replicate a new transaction, or promote another",
         )
-    return Step(StepKind.ATTACH, links=our_links(scene))
+    return Step(StepKind.ATTACH, links=list_relay_or_source_channels(scene))
 
 
 def _lag_wait_step(scene: PromotionSnapshot) -> Step:
@@ -369,7 +394,7 @@ def _lag_wait_step(scene: PromotionSnapshot) -> Step:
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
     if verdict.seconds_behind:
         parts[0] += f", {verdict.seconds_behind} s behind the relay"
-    for link in our_links(scene):
+    for link in list_relay_or_source_channels(scene):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
         parts += [str(link.receive_error)] if link.receive_error else []
     return Step(StepKind.WAIT, "; ".join(parts))
@@ -384,5 +409,5 @@ def _enable_semi_sync_step(scene: PromotionSnapshot) -> Step | None:
         return None
     # Keep the semi-sync settings of a server that is already promoted, because an operator may have
     # changed them on purpose.
-    is_set = is_in_use(scene) or (StepKind.SEMI_SYNC, "") in scene.done
+    is_set = is_candidate_already_promoted(scene) or (StepKind.SEMI_SYNC, "") in scene.done
     return None if is_set and new.semi_sync.is_enabled else Step(StepKind.SEMI_SYNC)

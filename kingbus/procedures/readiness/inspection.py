@@ -12,24 +12,26 @@ from uuid import uuid4
 
 import trio
 
-from kingbus.procedures.semi_sync import accounts_named
+from kingbus.procedures.semi_sync import read_grants_by_user_name
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.advice import Check, checks_of
+from kingbus.source.choice.advice import Check, check_source_settings
 
 LOGIN_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
-_MARIADB_ORIGINS: Final = (
+_MARIADB_VARIABLE_ORIGINS_SQL: Final = (
     "SELECT variable_name AS name, global_value_origin AS origin"
     " FROM information_schema.system_variables"
 )
-_MYSQL_ORIGINS: Final = (
+_MYSQL_VARIABLE_ORIGINS_SQL: Final = (
     "SELECT variable_name AS name, variable_source AS origin FROM performance_schema.variables_info"
 )
-_PERSISTED: Final = "SELECT variable_name AS name FROM performance_schema.persisted_variables"
+_PERSISTED_VARIABLES_SQL: Final = (
+    "SELECT variable_name AS name FROM performance_schema.persisted_variables"
+)
 
 
 class Origin(Enum):
@@ -44,7 +46,7 @@ class Origin(Enum):
     """
 
 
-_ORIGINS: Final = {
+_VARIABLE_ORIGIN_BY_NAME: Final = {
     **dict.fromkeys(("COMPILED", "COMPILE-TIME", "AUTO"), Origin.DEFAULT),
     **dict.fromkeys(
         ("CONFIG", "GLOBAL", "SERVER", "EXPLICIT", "EXTRA", "USER"), Origin.OPTION_FILE
@@ -54,7 +56,7 @@ _ORIGINS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Inspection:
+class ServerInspection:
     """One server, as the operator's login sees it.
 
     `checks` are the results of `kingbus source check`. `persisted` names the variables that SET
@@ -73,19 +75,22 @@ class Inspection:
         return self.origins.get(variable, Origin.UNKNOWN)
 
 
-def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> Inspection:
+def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> ServerInspection:
     """Read a server's state, settings and accounts. `mode` is the relay's `source.mode`. This
     function blocks, and raises KingbusError.
     """
     server = account.at(address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX)
     with closing(server):
         facts = look(server)
-        origins, persisted = _origins(server, facts), server.first_allowed(_PERSISTED) or ()
-        relay_accounts = accounts_named(server, relay_user)
+        origins, persisted = (
+            _read_variable_origins(server, facts),
+            server.run_first_accepted_statement(_PERSISTED_VARIABLES_SQL) or (),
+        )
+        relay_accounts = read_grants_by_user_name(server, relay_user)
         pool = server.variables(("thread_handling", "extra_port"))
-    return Inspection(
+    return ServerInspection(
         facts=facts,
-        checks=trio.run(_check_as_source, account, address, mode),
+        checks=trio.run(_run_source_setting_checks, account, address, mode),
         origins=origins,
         persisted=frozenset(str(row["name"]).lower() for row in persisted),
         relay_accounts=relay_accounts,
@@ -94,14 +99,17 @@ def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> In
     )
 
 
-def _origins(server: Server, facts: Facts) -> dict[str, Origin]:
-    rows = server.first_allowed(_MARIADB_ORIGINS if facts.dialect.is_mariadb else _MYSQL_ORIGINS)
+def _read_variable_origins(server: Server, facts: Facts) -> dict[str, Origin]:
+    rows = server.run_first_accepted_statement(
+        _MARIADB_VARIABLE_ORIGINS_SQL if facts.dialect.is_mariadb else _MYSQL_VARIABLE_ORIGINS_SQL
+    )
     return {
-        str(row["name"]).lower(): _ORIGINS.get(row["origin"], Origin.UNKNOWN) for row in rows or ()
+        str(row["name"]).lower(): _VARIABLE_ORIGIN_BY_NAME.get(row["origin"], Origin.UNKNOWN)
+        for row in rows or ()
     }
 
 
-async def _check_as_source(account: Account, address: str, mode: str) -> list[Check]:
+async def _run_source_setting_checks(account: Account, address: str, mode: str) -> list[Check]:
     """Run the checks of `kingbus source check` on a server, through the same kind of replication
     connection that the relay would use.
     """
@@ -116,4 +124,4 @@ async def _check_as_source(account: Account, address: str, mode: str) -> list[Ch
     with closing(connection):
         info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
         clock = time.time()
-        return checks_of(info, await connection.survey(), clock=clock, mode=mode)
+        return check_source_settings(info, await connection.survey(), clock=clock, mode=mode)

@@ -15,11 +15,11 @@ from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.look import look
 from kingbus.servers.server import Account
 from kingbus.source.choice.fitness import Flaw
-from kingbus.state.instances import REPLICA, Instance
-from kingbus.texts import shell_word
+from kingbus.state.instances import ROLE_REPLICA, Instance
+from kingbus.texts import quote_shell_word
 
 ANSWER_SECONDS_MAX: Final = 3.0
-_TRANSIENT_FLAWS: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
+_TRANSIENT_PROMOTION_OBSTACLES: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
 """The obstacles to a promotion that cause no warning, because they end by themselves or the
 promotion repairs them.
 """
@@ -30,8 +30,12 @@ def candidate_warnings(member: Member, channel: str, account: Account) -> list[s
     entries: list[Instance] = []
     with suppress(KingbusError):
         entries = roles.entries(member, channel)
-    candidates = [each for each in entries if each.role == REPLICA and each.may_promote]
-    return [note for e in candidates for note in _notes(member, channel, account, e.address, e)]
+    candidates = [each for each in entries if each.role == ROLE_REPLICA and each.may_promote]
+    return [
+        note
+        for e in candidates
+        for note in _list_promotion_warnings(member, channel, account, e.address, e)
+    ]
 
 
 def server_warnings(member: Member, channel: str, account: Account, address: str) -> list[str]:
@@ -40,18 +44,20 @@ def server_warnings(member: Member, channel: str, account: Account, address: str
     """
     entry = None
     with suppress(KingbusError):
-        entry = roles.entry_at(member, channel, address)
-    is_candidate = entry is not None and entry.role == REPLICA and entry.may_promote
-    return list(_notes(member, channel, account, address, entry if is_candidate else None))
+        entry = roles.fetch_instance_by_address(member, channel, address)
+    is_candidate = entry is not None and entry.role == ROLE_REPLICA and entry.may_promote
+    return list(
+        _list_promotion_warnings(member, channel, account, address, entry if is_candidate else None)
+    )
 
 
-def _notes(
+def _list_promotion_warnings(
     member: Member, channel: str, account: Account, address: str, entry: Instance | None
 ) -> Iterator[str]:
     """Yield a note for each obstacle to one server's promotion. An error also becomes a note,
     because the calling command has already succeeded.
     """
-    doctor = f"kingbus doctor --as {shell_word(account.user)}"
+    doctor = f"kingbus doctor --as {quote_shell_word(account.user)}"
     try:
         relay = Relay(member, Request(to=address, channel=channel)).state()
         with closing(account.at(address, seconds=ANSWER_SECONDS_MAX)) as server:
@@ -60,5 +66,5 @@ def _notes(
         yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"
         return
     for flaw, reason, _ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
-        if flaw not in _TRANSIENT_FLAWS:
+        if flaw not in _TRANSIENT_PROMOTION_OBSTACLES:
             yield f"a promotion would be refused: {reason}. For the remedy: {doctor}"

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.readiness.inspection import Inspection, Origin
+from kingbus.procedures.readiness.inspection import Origin, ServerInspection
 from kingbus.procedures.readiness.shortfalls import Shortfall
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX
 
-_SET_ONLINE: Final = frozenset(
+_DYNAMIC_SERVER_VARIABLES: Final = frozenset(
     (
         *("sync_binlog", "innodb_flush_log_at_trx_commit", "gtid_strict_mode"),
         *("binlog_checksum", "binlog_row_metadata"),
@@ -21,7 +21,7 @@ _SET_ONLINE: Final = frozenset(
 
 `binlog_format` and `binlog_row_image` are not among them: open sessions keep their values.
 """
-_FOR_NEXT_START: Final = ("read_only", SEMI_SYNC_PREFIX)
+_STARTUP_ONLY_OPTION_PREFIXES: Final = ("read_only", SEMI_SYNC_PREFIX)
 """The options that matter only when a server starts. While the server runs, kingbus sets these
 variables itself.
 """
@@ -41,7 +41,7 @@ class Remedies:
     on_command_line: Sequence[str] = ()
 
 
-def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies:
+def collect_server_fixes(found: ServerInspection, shortfalls: Sequence[Shortfall]) -> Remedies:
     facts = found.facts
     options = {name: value for each in shortfalls for name, value in each.options.items()}
     statements = facts.grants.granting(
@@ -51,8 +51,8 @@ def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies
     )
     statements += [statement for each in shortfalls for statement in each.statements]
     for name, value in options.items():
-        if name in _SET_ONLINE:
-            statements.append(f"SET {facts.dialect.lasting_scope} {name} = {value}")
+        if name in _DYNAMIC_SERVER_VARIABLES:
+            statements.append(f"SET {facts.dialect.most_persistent_set_scope} {name} = {value}")
         # Remove a value stored by SET PERSIST, because it would override the new line in my.cnf.
         elif name in found.persisted:
             statements.append(f"RESET PERSIST IF EXISTS {name}")
@@ -62,7 +62,9 @@ def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies
         restart_for=[
             name
             for name in options
-            if not (name in _SET_ONLINE or name.startswith(_FOR_NEXT_START))
+            if not (
+                name in _DYNAMIC_SERVER_VARIABLES or name.startswith(_STARTUP_ONLY_OPTION_PREFIXES)
+            )
         ],
         on_command_line=[name for name in options if found.origin_of(name) is Origin.COMMAND_LINE],
     )

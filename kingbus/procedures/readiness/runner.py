@@ -13,20 +13,20 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
 from kingbus.procedures.readiness import server_rules, site_rules
 from kingbus.procedures.readiness.inspection import inspect
-from kingbus.procedures.readiness.remedies import Remedies, remedies_for
+from kingbus.procedures.readiness.remedies import Remedies, collect_server_fixes
 from kingbus.procedures.readiness.shortfalls import (
     Shortfall,
     Step,
     StepVerdict,
+    judge_readiness_by_step,
     obstacles,
-    verdicts,
 )
 from kingbus.procedures.shared import sightings
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.look import look
 from kingbus.servers.server import Account
-from kingbus.servers.server_info import GTID, POSITION
-from kingbus.state.instances import SOURCE
+from kingbus.servers.server_info import GTID, POSITION_MODE
+from kingbus.state.instances import ROLE_SOURCE
 
 PARALLEL_INSPECTIONS: Final = 8
 COMPARE_SECONDS_MAX: Final = 60.0
@@ -64,13 +64,17 @@ class Readiness:
         return not is_ready or any(obstacles(each.shortfalls) for each in self.servers)
 
 
-def unready(channel: str, reason: str, action: str = "") -> Readiness:
+def describe_uncheckable_channel(channel: str, reason: str, action: str = "") -> Readiness:
     """Build the `kingbus doctor` result for a channel whose servers cannot be checked at all."""
     shortfalls = [Shortfall(step=Step.RELAY, text=reason, action=action)]
-    return Readiness(channel=channel, steps=verdicts(shortfalls, (), {}, {}), shortfalls=shortfalls)
+    return Readiness(
+        channel=channel,
+        steps=judge_readiness_by_step(shortfalls, (), {}, {}),
+        shortfalls=shortfalls,
+    )
 
 
-def examine_restart(member: Member, channel: str, account: Account, address: str) -> None:
+def report_crash_evidence(member: Member, channel: str, account: Account, address: str) -> None:
     """Report to the relay whether a restarted server had crashed, which the relay's own account may
     be unable to see.
 
@@ -78,7 +82,7 @@ def examine_restart(member: Member, channel: str, account: Account, address: str
     possibly crashed. If the report fails, the mark stays and is listed as an obstacle.
     """
     with suppress(KingbusError), closing(account.at(address, login_seconds=5.0)) as server:
-        sightings.report_start(member, channel, server, look(server))
+        sightings.report_server_start(member, channel, server, look(server))
 
 
 def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:
@@ -94,14 +98,14 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
     relay = relay_state(status, listeners["nodes"], to="")
     if restarted := [row["address"] for row in rows if row.get("is_unexamined")]:
         for address in restarted:
-            examine_restart(member, channel, account, address)
+            report_crash_evidence(member, channel, account, address)
         rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     is_by_position = bool(listeners.get("by_position"))
 
     def check_server(row: InstanceData) -> ServerReadiness:
-        address, is_source = row["address"], row["role"] == SOURCE
+        address, is_source = row["address"], row["role"] == ROLE_SOURCE
         is_candidate = row["may_promote"] and not is_source
-        mode = POSITION if is_by_position else GTID
+        mode = POSITION_MODE if is_by_position else GTID
         try:
             found = inspect(account, address, relay_user=status["mysql_user"], mode=mode)
         except KingbusError as error:
@@ -115,14 +119,14 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
             ]
         else:
             if is_source:
-                shortfalls = server_rules.source_shortfalls(found, row, status)
+                shortfalls = server_rules.list_unmet_source_requirements(found, row, status)
             elif is_candidate:
-                shortfalls = server_rules.candidate_shortfalls(
+                shortfalls = server_rules.list_unmet_candidate_needs(
                     found, row, relay.own | relay.upstream
                 )
             else:
-                shortfalls = server_rules.other_replica_shortfalls(found)
-            version, remedies = found.facts.version, remedies_for(found, shortfalls)
+                shortfalls = server_rules.list_plain_replica_advice(found)
+            version, remedies = found.facts.version, collect_server_fixes(found, shortfalls)
         return ServerReadiness(
             address=address,
             role=row["role"],
@@ -133,13 +137,15 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
         )
 
     with ThreadPoolExecutor(PARALLEL_INSPECTIONS) as threads:
-        servers = list(threads.map(check_server, sorted(rows, key=lambda e: e["role"] != SOURCE)))
-    sources = [each for each in servers if each.role == SOURCE]
+        servers = list(
+            threads.map(check_server, sorted(rows, key=lambda e: e["role"] != ROLE_SOURCE))
+        )
+    sources = [each for each in servers if each.role == ROLE_SOURCE]
     of_source = [shortfall for each in sources for shortfall in each.shortfalls]
     candidates = {each.address: each.shortfalls for each in servers if each.is_candidate}
     of_site = [
         each
-        for each in site_rules.site_shortfalls(
+        for each in site_rules.list_unmet_relay_requirements(
             status, has_candidates=bool(candidates), is_by_position=is_by_position
         )
         if all(each.text != other.text for other in of_source)
@@ -148,5 +154,7 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
         of_site.insert(0, Shortfall(step=Step.RELAY, text=outage))
     if not sources:
         of_site.append(Shortfall(step=Step.RELAY, text="no server is recorded as the source yet"))
-    steps = verdicts(of_site, of_source, candidates, site_rules.usage(status, account.user))
+    steps = judge_readiness_by_step(
+        of_site, of_source, candidates, site_rules.describe_feature_usage(status, account.user)
+    )
     return Readiness(channel=channel, steps=steps, shortfalls=of_site, servers=servers)

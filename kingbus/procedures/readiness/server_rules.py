@@ -9,67 +9,76 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import InstanceData, SyncerStatusData
-from kingbus.procedures.readiness.inspection import Inspection, Origin
+from kingbus.procedures.readiness.inspection import Origin, ServerInspection
 from kingbus.procedures.readiness.shortfalls import Shortfall, Step
 from kingbus.procedures.rejoin import rights as rejoin_rights
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.undo import rights as undo_rights
 from kingbus.servers import reserved_connection
 from kingbus.servers.facts import Facts
-from kingbus.servers.privileges import EVERYWHERE, SEE_REPLICATION, Needs, PrivilegeNeed
-from kingbus.servers.reader import LOGS_APPLIED
+from kingbus.servers.privileges import (
+    GLOBAL_PRIVILEGE_LEVEL,
+    SEE_REPLICATION,
+    PrivilegeNeed,
+    PrivilegeNeeds,
+)
+from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
 from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.source.choice.advice import ERROR, WARNING, Check
 from kingbus.source.choice.fitness import (
     Flaw,
     Obstacle,
+    describe_possible_row_loss,
     judge,
-    recorded_obstacles,
-    suspect_obstacle,
+    list_recorded_obstacles,
 )
-from kingbus.state.approvals import approve_command
+from kingbus.state.approvals import format_approve_command
 from kingbus.state.instances import Instance
 from kingbus.statements.statement import Table
-from kingbus.texts import add_command, reseeded_command, without_backticks
+from kingbus.texts import instance_add_command, source_reseeded_command, without_backticks
 
-LOGIN_FLAWS: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
+MISSING_PRIVILEGE_CODES: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
 """The codes of flaws that concern the privileges of the promoting user, not the server itself."""
 
-_SEE_ACCOUNTS: Final[Needs] = (
+_READ_ACCOUNTS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
 )
-_FLUSHING: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
-_STEP_OF_CHECK: Final = {
+_DURABILITY_VARIABLES: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
+_FEATURE_BY_SETTING: Final = {
     "binlog_format": Step.UNDO,
     "binlog_row_image": Step.UNDO,
     "binlog_row_metadata": Step.UNDO,
     "gtid_strict_mode": Step.FAILOVER,
-    **dict.fromkeys(LOGS_APPLIED, Step.FAILOVER),
-    **dict.fromkeys(_FLUSHING, Step.FAILOVER),
+    **dict.fromkeys(LOG_REPLICA_UPDATES_NAMES, Step.FAILOVER),
+    **dict.fromkeys(_DURABILITY_VARIABLES, Step.FAILOVER),
 }
 """Maps each setting that `kingbus source check` examines to the feature that depends on it, such as
 undo or failover. Settings that are not listed concern basic relaying.
 """
-_LOG_FILTERS: Final = frozenset({"binlog_do_db", "binlog_ignore_db"})
-_NEEDED_AT_SOURCE: Final = _LOG_FILTERS | {"binlog_format", "binlog_row_image"}
+_BINLOG_FILTER_OPTIONS: Final = frozenset({"binlog_do_db", "binlog_ignore_db"})
+_SETTINGS_REQUIRED_AT_SOURCE: Final = _BINLOG_FILTER_OPTIONS | {"binlog_format", "binlog_row_image"}
 """The settings whose warnings make `kingbus doctor` report a feature as not ready if they occur at
 the source. At other servers they are only advice.
 """
-_JUDGED_ELSEWHERE: Final = frozenset({"tls", "semi_sync", "replication_group", *_FLUSHING})
+_SKIPPED_SETTING_WARNINGS: Final = frozenset(
+    {"tls", "semi_sync", "replication_group", *_DURABILITY_VARIABLES}
+)
 """The warnings of `source check` to skip, because they would describe the operator's connection or
 other code judges them better.
 """
 
 
-def source_shortfalls(
-    found: Inspection, row: InstanceData, status: SyncerStatusData
+def list_unmet_source_requirements(
+    found: ServerInspection, row: InstanceData, status: SyncerStatusData
 ) -> list[Shortfall]:
     """List the requirements that the source does not meet."""
     facts = found.facts
-    switching = rights.SWITCH + (rights.INSTALL if facts.semi_sync is None else ())
-    undoing = undo_rights.ALWAYS
+    switching = rights.SEMI_SYNC_SWITCH_PRIVILEGES + (
+        rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
+    )
+    undoing = undo_rights.REQUIRED_UNDO_PRIVILEGES
     if any(each.name == "binlog_format" and each.verdict == WARNING for each in found.checks):
-        undoing += undo_rights.SET_FORMAT
+        undoing += undo_rights.SET_BINLOG_FORMAT_PRIVILEGES
     shortfalls = [
         *_check_settings(found, is_source=True),
         *_check_source_is_writable(facts),
@@ -77,23 +86,28 @@ def source_shortfalls(
         *_check_thread_pool(found, is_source=True),
         *_check_address_approved(row),
         *_check_privileges(
-            facts, Step.SEMI_SYNC, switching, rights.END_COMMITS + rights.END_SESSIONS
+            facts,
+            Step.SEMI_SYNC,
+            switching,
+            rights.KILL_COMMITS_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES,
         ),
         *_check_failover_privileges(facts),
-        *_check_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS),
+        *_check_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS_PRIVILEGES),
     ]
     if (entry := Instance.of(row)).suspect:
-        action = f"to accept its rows as they are: {reseeded_command(facts.uuid)}"
+        action = f"to accept its rows as they are: {source_reseeded_command(facts.uuid)}"
         shortfalls.append(
-            Shortfall(step=Step.FAILOVER, text=suspect_obstacle(entry).reason, action=action)
+            Shortfall(
+                step=Step.FAILOVER, text=describe_possible_row_loss(entry).reason, action=action
+            )
         )
     if status["semi_sync"]:
         shortfalls += [*_check_semi_sync_persists(found), *_check_starts_read_only(found)]
     return shortfalls
 
 
-def candidate_shortfalls(
-    found: Inspection, row: InstanceData, ours: frozenset[str]
+def list_unmet_candidate_needs(
+    found: ServerInspection, row: InstanceData, ours: frozenset[str]
 ) -> list[Shortfall]:
     """List the requirements that a promotion candidate does not meet.
 
@@ -101,16 +115,16 @@ def candidate_shortfalls(
     """
     facts = found.facts
     flaws = obstacles_to_promotion(Instance.of(row), facts, ours)
-    shortfalls = [_flaw_to_shortfall(each, found) for each in flaws]
+    shortfalls = [_obstacle_to_unmet_requirement(each, found) for each in flaws]
     known = {each.flaw.value for each in flaws}
-    if not facts.grants.meet(rights.ALWAYS, facts.dialect):
-        known |= LOGIN_FLAWS
+    if not facts.grants.satisfies_needs(rights.ALWAYS, facts.dialect):
+        known |= MISSING_PRIVILEGE_CODES
     # Add the leader's own verdict, because only the leader has compared the server's history with
     # the relay's and knows the guards' privileges.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
         shortfalls.append(Shortfall(step=Step.FAILOVER, text=text, action=row["hint"]))
-    explained = {name for each in shortfalls for name in each.options} | _LOG_FILTERS
+    explained = {name for each in shortfalls for name in each.options} | _BINLOG_FILTER_OPTIONS
     return [
         *shortfalls,
         *_check_settings(
@@ -125,11 +139,11 @@ def candidate_shortfalls(
     ]
 
 
-def other_replica_shortfalls(found: Inspection) -> list[Shortfall]:
+def list_plain_replica_advice(found: ServerInspection) -> list[Shortfall]:
     """List advice for a server that is never promoted, but that guards keep replicating."""
     shortfalls = [
         *_check_waiting_applier(found.facts),
-        *_check_privileges(found.facts, Step.FAILOVER, rejoin_rights.ALWAYS),
+        *_check_privileges(found.facts, Step.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES),
         *_check_starts_read_only(found),
     ]
     return [replace(each, is_advice=True) for each in shortfalls]
@@ -139,9 +153,9 @@ def obstacles_to_promotion(
     entry: Instance | None, facts: Facts, ours: frozenset[str]
 ) -> list[Obstacle]:
     """List all obstacles to a server's promotion. A real promotion reports only the first."""
-    found = [] if entry is None else list(recorded_obstacles(entry, facts.uuid))
-    waived = {Flaw(each) for each in LOGIN_FLAWS}
-    if not facts.grants.meet(SEE_REPLICATION, facts.dialect):
+    found = [] if entry is None else list(list_recorded_obstacles(entry, facts.uuid))
+    waived = {Flaw(each) for each in MISSING_PRIVILEGE_CODES}
+    if not facts.grants.satisfies_needs(SEE_REPLICATION, facts.dialect):
         # Ignore stopped replication, because this MySQL user lacks the privilege to see the
         # server's channels.
         waived.add(Flaw.STOPPED)
@@ -151,7 +165,7 @@ def obstacles_to_promotion(
     return found
 
 
-def _flaw_to_shortfall(obstacle: Obstacle, found: Inspection) -> Shortfall:
+def _obstacle_to_unmet_requirement(obstacle: Obstacle, found: ServerInspection) -> Shortfall:
     shortfall = Shortfall(step=Step.FAILOVER, text=obstacle.reason, action=obstacle.hint)
     if obstacle.flaw is Flaw.UNLOGGED:
         return replace(shortfall, options={found.facts.unlogged: "ON"})
@@ -161,7 +175,7 @@ def _flaw_to_shortfall(obstacle: Obstacle, found: Inspection) -> Shortfall:
 # -- settings -------------------------------------------------------------------------------
 
 
-def _check_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Shortfall]:
     """Turn the results of `source check` into unmet requirements.
 
     A candidate's settings matter only once it is the source, so for a candidate most results are
@@ -169,8 +183,8 @@ def _check_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall
     """
     lax = {each.partition("=")[0] for each in found.facts.lax_flushing}
     for check in found.checks:
-        step, text = _STEP_OF_CHECK.get(check.name, Step.RELAY), _describe_check(check)
-        is_advice = not (is_source and check.name in _NEEDED_AT_SOURCE)
+        step, text = _FEATURE_BY_SETTING.get(check.name, Step.RELAY), _describe_check(check)
+        is_advice = not (is_source and check.name in _SETTINGS_REQUIRED_AT_SOURCE)
         if check.verdict == ERROR:
             step, is_advice = Step.RELAY if is_source else Step.FAILOVER, False
         elif check.name in lax:
@@ -179,9 +193,11 @@ def _check_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall
                 f"{check.name} is {check.value}: a crash can lose rows, and would make the server "
                 "suspect, so that no guard promotes it or makes it writable"
             )
-        elif check.name in _JUDGED_ELSEWHERE or not (check.verdict == WARNING or check.wanted):
+        elif check.name in _SKIPPED_SETTING_WARNINGS or not (
+            check.verdict == WARNING or check.wanted
+        ):
             continue
-        elif check.name in LOGS_APPLIED:
+        elif check.name in LOG_REPLICA_UPDATES_NAMES:
             text = f"{check.name} is OFF: its binary log lacks what it applies as a replica"
         yield Shortfall(
             step=step,
@@ -209,7 +225,7 @@ def _check_source_is_writable(facts: Facts) -> Iterator[Shortfall]:
             yield Shortfall(step=step, text=f"the source is read-only, and {what}", action=action)
 
 
-def _check_starts_read_only(found: Inspection) -> Iterator[Shortfall]:
+def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
     """Advise `read_only = ON`, unless the server shows that it was started with that."""
     facts, configured = found.facts, {Origin.OPTION_FILE, Origin.COMMAND_LINE}
     if any(found.origin_of(name) in configured for name in facts.guards):
@@ -231,7 +247,9 @@ def _check_starts_read_only(found: Inspection) -> Iterator[Shortfall]:
 # -- semi-sync ------------------------------------------------------------------------------
 
 
-def _check_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
+def _check_acknowledgements(
+    found: ServerInspection, status: SyncerStatusData
+) -> Iterator[Shortfall]:
     """Find what would keep the relay from logging in, or from acknowledging the commits."""
     facts, semi_sync = found.facts, found.facts.semi_sync
     # Check for other semi-sync replicas only while the relay's semi-sync is off. Once it is on, the
@@ -250,32 +268,34 @@ def _check_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iter
             f"because {facts.grants.account} may not read the schema mysql",
             is_advice=True,
             action="grant the privileges, and repeat this command",
-            needs=_SEE_ACCOUNTS,
+            needs=_READ_ACCOUNTS_PRIVILEGES,
         )
     for grants in found.relay_accounts:
         if lockout := reserved_connection.lockout(facts.address, grants, facts.dialect):
-            is_harmless = reserved_connection.protects_replicas(facts.dialect)
+            is_harmless = reserved_connection.is_grant_safe_for_replicas(facts.dialect)
             yield Shortfall(
                 step=Step.SEMI_SYNC,
                 text=lockout.text,
                 action="" if is_harmless else without_backticks(lockout.advice),
-                statements=reserved_connection.granting(grants.account, facts.dialect)
+                statements=reserved_connection.reserved_connection_grants(
+                    grants.account, facts.dialect
+                )
                 if is_harmless
                 else (),
             )
 
 
-def _check_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_thread_pool(found: ServerInspection, *, is_source: bool) -> Iterator[Shortfall]:
     if found.has_pool_without_extra_port:
         yield Shortfall(
             step=Step.SEMI_SYNC if is_source else Step.FAILOVER,
-            text=reserved_connection.pool_lockout(found.facts.address).text,
+            text=reserved_connection.thread_pool_lockout_problem(found.facts.address).text,
             action="let the nodes reach both ports directly",
-            options=reserved_connection.POOL_OPTIONS,
+            options=reserved_connection.THREAD_POOL_BYPASS_OPTIONS,
         )
 
 
-def _check_semi_sync_persists(found: Inspection) -> Iterator[Shortfall]:
+def _check_semi_sync_persists(found: ServerInspection) -> Iterator[Shortfall]:
     """Advise putting the semi-sync options into `my.cnf` at a source that has no SET PERSIST."""
     semi_sync = found.facts.semi_sync
     if semi_sync is None or not semi_sync.is_enabled or found.facts.dialect.can_persist:
@@ -297,12 +317,12 @@ def _check_semi_sync_persists(found: Inspection) -> Iterator[Shortfall]:
 
 
 def _check_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
-    if facts.semi_sync is not None and facts.semi_sync.lacks_acknowledger:
+    if facts.semi_sync is not None and facts.semi_sync.lacks_semi_sync_replicas:
         yield Shortfall(
             step=Step.FAILOVER,
             text="semi-sync is on at this replica, so its applier waits for acknowledgements "
             "that nobody sends",
-            action=add_command(facts.address),
+            action=instance_add_command(facts.address),
             options={facts.semi_sync.variable("enabled"): "OFF"},
         )
 
@@ -315,7 +335,7 @@ def _check_address_approved(row: InstanceData) -> Iterator[Shortfall]:
         yield Shortfall(
             step=Step.FAILOVER,
             text="guards do not log in there, because no administrator has approved the address",
-            action=approve_command(row["address"]),
+            action=format_approve_command(row["address"]),
         )
 
 
@@ -323,13 +343,13 @@ def _check_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
     """Find the missing privileges for a failover. Every server needs the same privileges, since a
     failover swaps their roles.
     """
-    always = rights.ALWAYS + rejoin_rights.ALWAYS
-    always += rights.INSTALL if facts.semi_sync is None else ()
-    return _check_privileges(facts, Step.FAILOVER, always, rejoin_rights.SOMETIMES)
+    always = rights.ALWAYS + rejoin_rights.REQUIRED_PRIVILEGES
+    always += rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
+    return _check_privileges(facts, Step.FAILOVER, always, rejoin_rights.OPTIONAL_PRIVILEGES)
 
 
 def _check_privileges(
-    facts: Facts, step: Step, always: Needs, sometimes: Needs = ()
+    facts: Facts, step: Step, always: PrivilegeNeeds, sometimes: PrivilegeNeeds = ()
 ) -> Iterator[Shortfall]:
     """Find the privileges that the MySQL user lacks for a feature such as failover. A missing
     privilege in `always` blocks the feature, and one in `sometimes` only causes advice.
@@ -337,8 +357,10 @@ def _check_privileges(
     Any table may need an undo some day, so table privileges are required on `*.*`.
     """
     for needs, is_advice in ((always, False), (sometimes, True)):
-        everywhere = (replace(need, on=need.on or EVERYWHERE) for need in needs)
-        if lacked := tuple(n for n in everywhere if not facts.grants.meet((n,), facts.dialect)):
+        everywhere = (replace(need, on=need.on or GLOBAL_PRIVILEGE_LEVEL) for need in needs)
+        if lacked := tuple(
+            n for n in everywhere if not facts.grants.satisfies_needs((n,), facts.dialect)
+        ):
             purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need in lacked))
             text = f"{facts.grants.account} lacks privileges {purposes}"
             yield Shortfall(step=step, text=text, is_advice=is_advice, needs=lacked)

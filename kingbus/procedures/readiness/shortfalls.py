@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from kingbus.servers.privileges import Needs
+from kingbus.servers.privileges import PrivilegeNeeds
 
 
 class Step(StrEnum):
@@ -21,7 +21,7 @@ class Step(StrEnum):
     UNDO = "undo"
 
 
-_BUILDS_ON: Final = {
+_PREREQUISITE_STEPS: Final = {
     Step.SEMI_SYNC: Step.RELAY,
     Step.FAILOVER: Step.SEMI_SYNC,
     Step.UNDO: Step.RELAY,
@@ -42,7 +42,7 @@ class Shortfall:
     is_advice: bool = False
     action: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
-    needs: Needs = ()
+    needs: PrivilegeNeeds = ()
     statements: Sequence[str] = ()
 
 
@@ -65,7 +65,7 @@ def obstacles(shortfalls: Sequence[Shortfall], step: Step | None = None) -> list
     return [each for each in shortfalls if not each.is_advice and step in {None, each.step}]
 
 
-def verdicts(
+def judge_readiness_by_step(
     of_site: Sequence[Shortfall],
     of_source: Sequence[Shortfall],
     of_candidates: Mapping[str, Sequence[Shortfall]],
@@ -83,8 +83,8 @@ def verdicts(
             reasons.append("the source does not meet a requirement of this step")
         if step is Step.FAILOVER and of_candidates and all(map(obstacles, of_candidates.values())):
             reasons.append("no candidate is ready for a promotion")
-        if step in _BUILDS_ON and not found[_BUILDS_ON[step]].is_ready:
-            reasons.append(f"it builds on the step {_BUILDS_ON[step]}")
+        if step in _PREREQUISITE_STEPS and not found[_PREREQUISITE_STEPS[step]].is_ready:
+            reasons.append(f"it builds on the step {_PREREQUISITE_STEPS[step]}")
         detail = "; ".join(reasons) or usage.get(step, "")
         found[step] = StepVerdict(step=step, is_ready=not reasons, detail=detail)
     return list(found.values())

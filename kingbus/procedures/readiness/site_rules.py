@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.problems import LOCKOUT
+from kingbus.problems import LOCKOUT_RISK_CODE
 from kingbus.procedures.readiness.shortfalls import Shortfall, Step
-from kingbus.texts import shell_word, without_backticks
+from kingbus.texts import quote_shell_word, without_backticks
 
-_SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT)
+_SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT_RISK_CODE)
 """The prefixes of the receiver's problem codes that concern semi-sync."""
 
 
-def site_shortfalls(
+def list_unmet_relay_requirements(
     status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
 ) -> Iterator[Shortfall]:
     """Yield the unmet requirements that can be seen in the relay's status, without logging in at
@@ -48,11 +48,11 @@ def site_shortfalls(
         yield Shortfall(step=Step.FAILOVER, text=text)
 
 
-def usage(status: SyncerStatusData, user: str) -> dict[Step, str]:
+def describe_feature_usage(status: SyncerStatusData, user: str) -> dict[Step, str]:
     """Return a line for each feature (relaying, semi-sync, failover) that says whether it is in
     use, or which command begins using it.
     """
-    login, failover = f"--as {shell_word(user)}", status.get("failover")
+    login, failover = f"--as {quote_shell_word(user)}", status.get("failover")
     found = {
         Step.RELAY: f"it pulls from {status['current_addr']}",
         Step.SEMI_SYNC: f"it is off; to switch it on: kingbus source semi-sync on {login}",

@@ -23,7 +23,7 @@ import zstandard
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.procedures.recovery.dump_contents import (
     SYSTEM_SCHEMAS,
     RowCounter,
@@ -31,11 +31,11 @@ from kingbus.procedures.recovery.dump_contents import (
     is_dump,
     truncation_reason,
 )
-from kingbus.recovery.plan import text_of
+from kingbus.recovery.plan import format_gtid_set
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-NAMES: Final = (
+BACKUP_METADATA_FILE_NAMES: Final = (
     "mariadb_backup_binlog_info",
     "xtrabackup_binlog_info",
     "mariadb_backup_info",
@@ -54,47 +54,52 @@ TAIL_BYTES: Final = 4 << 20
 mysqldump write the GTID set.
 """
 
-_FILE: Final = r"[^\s'\"]+\.\d{6,20}"
-_DUMPED_SET: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
-_DUMPED_PURGED: Final = re.compile(
+_BINLOG_FILE_NAME_REGEX: Final = r"[^\s'\"]+\.\d{6,20}"
+_SET_GLOBAL_PREFIX_REGEX: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
+_GTID_PURGED_PATTERN: Final = re.compile(
     # The `+`, which adds the set to the server's own, is either in a separate comment or inside the
     # string.
-    rf"{_DUMPED_SET}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
+    rf"{_SET_GLOBAL_PREFIX_REGEX}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
 )
-_DUMPED_SLAVE_POSITION: Final = re.compile(rf"{_DUMPED_SET}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'")
-_DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+\.\d+\.\d+)")
-_HEADING_MAX: Final = 4096
+_GTID_SLAVE_POS_PATTERN: Final = re.compile(
+    rf"{_SET_GLOBAL_PREFIX_REGEX}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'"
+)
+_MYSQLDUMP_VERSION_PATTERN: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+\.\d+\.\d+)")
+_DUMP_HEADER_CHARS_MAX: Final = 4096
 """The number of leading characters searched for mysqldump's header, which may follow a warning."""
-_DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
-_DUMPED_POSITION: Final = re.compile(
+_TABLE_STATEMENT_PATTERN: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
+_CHANGE_MASTER_PATTERN: Final = re.compile(
     r"(?im)^[ \t]*(?:--[ \t]*)?CHANGE (?:MASTER|REPLICATION SOURCE)[^;\n]{0,200} TO[^;]{0,500}?"
-    rf"(?:MASTER|SOURCE)_LOG_FILE[ \t]*=[ \t]*'({_FILE})',"
+    rf"(?:MASTER|SOURCE)_LOG_FILE[ \t]*=[ \t]*'({_BINLOG_FILE_NAME_REGEX})',"
     r"\s*(?:MASTER|SOURCE)_LOG_POS[ \t]*=[ \t]*(\d{1,20})(?!\d)"
 )
-_XTRABACKUP_INFO: Final = re.compile(
-    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_FILE})', position '(\d{{1,20}})'"
+_XTRABACKUP_INFO_PATTERN: Final = re.compile(
+    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_BINLOG_FILE_NAME_REGEX})', position '(\d{{1,20}})'"
     r"(?:, GTID of the last change '([^']*)')?"
 )
-_BINLOG_INFO: Final = re.compile(rf"\s*({_FILE})\s+(\d{{1,20}})(?:\s+(\S[^\0]*))?\s*")
-_MYDUMPER: Final = re.compile(
+_BINLOG_INFO_FILE_PATTERN: Final = re.compile(
+    rf"\s*({_BINLOG_FILE_NAME_REGEX})\s+(\d{{1,20}})(?:\s+(\S[^\0]*))?\s*"
+)
+_MYDUMPER_SOURCE_SECTION: Final = re.compile(
     r"(?im)^(?:\[(?:source|master)\][ \t]*$|SHOW (?:MASTER|BINARY LOG|BINLOG) STATUS:)"
     r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
     re.DOTALL,
 )
-_MYDUMPER_APPLIED: Final = re.compile(
+_MYDUMPER_REPLICA_SECTION: Final = re.compile(
     r"(?im)^(?:\[replication[^\]\n]*\][ \t]*$|SHOW (?:SLAVE|REPLICA) STATUS:)"
     r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
     re.DOTALL,
 )
-_MYDUMPER_SET: Final = re.compile(
+_MYDUMPER_GTID_SET_PATTERN: Final = re.compile(
     r"(?im)^[ \t#]*(?:executed_gtid_set[ \t]*=|GTID:)[ \t]*\"?([^\"#=]*?)\"?[ \t]*"
     r"(?=\n[ \t]*\n|\n[^\n]*=|\Z)"
 )
 _MYDUMPER_SLAVE_POSITION: Final = re.compile(
     r"(?im)^[ \t#]*gtid_slave_pos[ \t]*=[ \t]*['\"]?([-,\d]*)"
 )
-_MYDUMPER_FILE: Final = re.compile(
-    rf"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)[ \t]*\"?({_FILE})\"?"
+_MYDUMPER_BINLOG_FILE_PATTERN: Final = re.compile(
+    r"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)"
+    rf"[ \t]*\"?({_BINLOG_FILE_NAME_REGEX})\"?"
 )
 _MYDUMPER_POSITION: Final = re.compile(
     r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d{1,20})(?!\d)"
@@ -104,7 +109,7 @@ _NO_SNAPSHOT_WARNING: Final = (
     "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
     "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
 )
-MAY_HAVE_MISTAKE: Final = (
+DUMP_MAY_HAVE_MISTAKE_WARNING: Final = (
     "the dump does not show that it is of one moment, and its file's time does not show that it "
     "was finished before the mistake. Unless mysqldump ran with --single-transaction or "
     "--lock-all-tables, it may have later changes"
@@ -118,13 +123,13 @@ _DECOMPRESSORS: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
 """The decompressor for each format of compressed backup, keyed by the magic bytes at the start of
 the file.
 """
-_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
+_ZSTD_MAGIC_PATTERN: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
-_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_PHYSICAL_INFO_FILES: Final = NAMES[:4]
+_UTF_16_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_PHYSICAL_INFO_FILES: Final = BACKUP_METADATA_FILE_NAMES[:4]
 _REPLICA_INFO_FILES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
 """The files that `--slave-info` adds to a physical backup."""
-_SCHEMA: Final = re.compile(r"[A-Za-z0-9_]+")
+_PLAIN_SCHEMA_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_]+")
 """Matches directory names that equal their schema's name. MySQL encodes all other characters."""
 
 
@@ -166,18 +171,18 @@ def parse_backup_text(text: str) -> BackupState | None:
     """
     if text.lstrip().startswith("{"):
         return _parse_mysql_shell(text)
-    if dumped := _DUMPED_PURGED.search(text):
+    if dumped := _GTID_PURGED_PATTERN.search(text):
         return _parse_mysqldump(text, _parse_gtid_set(dumped[1]), at=dumped.start())
-    if positions := _DUMPED_SLAVE_POSITION.findall(text):
+    if positions := _GTID_SLAVE_POS_PATTERN.findall(text):
         return BackupState(gtids=_combine_gtid_sets(positions))
-    if info := _XTRABACKUP_INFO.search(text):
-        return _state(info[3], info[1], info[2])
-    if _MYDUMPER.search(text) or _MYDUMPER_APPLIED.search(text):
+    if info := _XTRABACKUP_INFO_PATTERN.search(text):
+        return _make_backup_state(info[3], info[1], info[2])
+    if _MYDUMPER_SOURCE_SECTION.search(text) or _MYDUMPER_REPLICA_SECTION.search(text):
         return _parse_mydumper(text)
-    if position := _DUMPED_POSITION.search(text):
-        return _state(None, position[1], position[2])
-    if info := _BINLOG_INFO.fullmatch(text):
-        return _state(info[3], info[1], info[2])
+    if position := _CHANGE_MASTER_PATTERN.search(text):
+        return _make_backup_state(None, position[1], position[2])
+    if info := _BINLOG_INFO_FILE_PATTERN.fullmatch(text):
+        return _make_backup_state(info[3], info[1], info[2])
     try:
         gtids = _parse_gtid_set(text)
     except MalformedGtidSetError:
@@ -193,17 +198,17 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     written more. A binlog position is read under the dump's initial lock. If the dump has a
     position, a set at its start was read under that lock too.
     """
-    by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
-    version = version_of(by[1]).numbers if by is not None else ()
+    by = _MYSQLDUMP_VERSION_PATTERN.search(text, 0, _DUMP_HEADER_CHARS_MAX)
+    version = parse_server_version(by[1]).numbers if by is not None else ()
     if not gtids:
         return BackupState(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
         # These versions of mysqldump read the GTID set before the tables, even if they write it at
         # the end. They hold a lock only with certain options, so the dump may contain later
         # changes.
-        return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
-    is_late = _DUMPED_TABLE.search(text, 0, at) is not None
-    position = _DUMPED_POSITION.search(text) if version or is_late else None
+        return BackupState(gtids=gtids, may_be_ahead=not _CHANGE_MASTER_PATTERN.search(text))
+    is_late = _TABLE_STATEMENT_PATTERN.search(text, 0, at) is not None
+    position = _CHANGE_MASTER_PATTERN.search(text) if version or is_late else None
     if is_late and position is not None:
         return BackupState(file=position[1], position=int(position[2]), claimed=gtids)
     if is_late:
@@ -224,15 +229,15 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
 
 
 def _parse_mydumper(text: str) -> BackupState | None:
-    own = section[1] if (section := _MYDUMPER.search(text)) else ""
-    applied = _MYDUMPER_APPLIED.findall(text)
+    own = section[1] if (section := _MYDUMPER_SOURCE_SECTION.search(text)) else ""
+    applied = _MYDUMPER_REPLICA_SECTION.findall(text)
     sets = (
-        *map(_MYDUMPER_SET.search, (own, *applied)),
+        *map(_MYDUMPER_GTID_SET_PATTERN.search, (own, *applied)),
         *map(_MYDUMPER_SLAVE_POSITION.search, applied),
     )
-    file, position = _MYDUMPER_FILE.search(own), _MYDUMPER_POSITION.search(own)
+    file, position = _MYDUMPER_BINLOG_FILE_PATTERN.search(own), _MYDUMPER_POSITION.search(own)
     place = (file[1], position[1]) if file and position else ("", "0")
-    return _state(str(_combine_gtid_sets(found[1] for found in sets if found)), *place)
+    return _make_backup_state(str(_combine_gtid_sets(found[1] for found in sets if found)), *place)
 
 
 def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
@@ -244,10 +249,10 @@ def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
     found = GtidSet()
     for text in texts:
         found.update(_parse_gtid_set(text))
-    return GtidSet.parse(text_of(found))
+    return GtidSet.parse(format_gtid_set(found))
 
 
-def _with_applied(found: BackupState | None, file: Path) -> BackupState | None:
+def _add_replica_gtids(found: BackupState | None, file: Path) -> BackupState | None:
     """Add the GTIDs that the server of a physical backup had applied as a replica."""
     for other in map(
         file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
@@ -274,10 +279,10 @@ def _parse_mysql_shell(text: str) -> BackupState | None:
             hint="take a new dump with consistent: true",
         )
     place = str(metadata.get("binlogFile") or ""), str(metadata.get("binlogPosition") or 0)
-    return _state(metadata["gtidExecuted"], *place)
+    return _make_backup_state(metadata["gtidExecuted"], *place)
 
 
-def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
+def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupState | None:
     """Build a backup's state from these fields, or return None if they name neither GTIDs nor a
     file.
 
@@ -303,7 +308,7 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     A dump may be compressed. With `counts`, its rows are counted. This function blocks. It raises
     BackupError, also for a truncated backup.
     """
-    file, counter = _file_of(path), RowCounter() if counts else None
+    file, counter = _find_backup_metadata_file(path), RowCounter() if counts else None
     try:
         status = file.stat()
         if not stat.S_ISREG(status.st_mode):
@@ -311,10 +316,12 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
         with file.open("rb") as opened:
             head, tail = _read_head_and_tail(opened, counter)
         _check_not_truncated(file, head, tail or head)
-        found = _with_applied(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
-        _check_done(file)
+        found = _add_replica_gtids(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
+        _check_shell_dump_finished(file)
         schemas = (
-            _schemas_beside(file) if path.is_dir() and file.name in _PHYSICAL_INFO_FILES else ()
+            _list_backup_schemas(file)
+            if path.is_dir() and file.name in _PHYSICAL_INFO_FILES
+            else ()
         )
     except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
         reason = getattr(error, "strerror", None) or str(error)
@@ -333,9 +340,11 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     if counter is not None and counter.keyless and found.may_be_ahead:
         # Only tables without a key matter: with a key, a row event that is applied twice stops the
         # server or changes nothing.
-        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}")
+        doubts.append(
+            f"{escape_and_truncate(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}"
+        )
     if counter is not None and counter.partial:
-        first = plain(str(next(iter(counter.partial))))
+        first = escape_and_truncate(str(next(iter(counter.partial))))
         doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")
     return replace(
         found,
@@ -352,7 +361,7 @@ def _check_not_truncated(file: Path, head: str, tail: str) -> None:
         raise BackupError(f"the dump {file} was cut off: {why}", hint="use another backup")
 
 
-def _check_done(file: Path) -> None:
+def _check_shell_dump_finished(file: Path) -> None:
     """Raise BackupError for an unfinished MySQL Shell dump.
 
     MySQL Shell writes `@.json` and `@.sql` first, and `@.done.json` last.
@@ -364,9 +373,11 @@ def _check_done(file: Path) -> None:
         )
 
 
-def _schemas_beside(file: Path) -> tuple[str, ...]:
+def _list_backup_schemas(file: Path) -> tuple[str, ...]:
     """List the schemas that have tables in the physical backup that contains `file`."""
-    folders = (entry for entry in file.parent.iterdir() if _SCHEMA.fullmatch(entry.name))
+    folders = (
+        entry for entry in file.parent.iterdir() if _PLAIN_SCHEMA_NAME_PATTERN.fullmatch(entry.name)
+    )
     return tuple(
         folder.name
         for folder in sorted(folders)
@@ -374,14 +385,14 @@ def _schemas_beside(file: Path) -> tuple[str, ...]:
     )
 
 
-def _file_of(path: Path) -> Path:
+def _find_backup_metadata_file(path: Path) -> Path:
     if not path.is_dir():
         return path
-    for name in NAMES:
+    for name in BACKUP_METADATA_FILE_NAMES:
         if (path / name).is_file():
             return path / name
     raise BackupError(
-        f"the directory {path} has none of {', '.join(NAMES)}",
+        f"the directory {path} has none of {', '.join(BACKUP_METADATA_FILE_NAMES)}",
         hint="name the backup's GTID set: --backup-gtids SET",
     )
 
@@ -391,12 +402,12 @@ def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[
     magic = opened.read(6)
     opened.seek(0)
     stream = _decompressed_stream(opened, magic)
-    head = _read(stream, HEAD_BYTES)
-    text = _text(head, head)
+    head = _read_up_to_size(stream, HEAD_BYTES)
+    text = _decode_backup_text(head, head)
     if not is_dump(text):
         return text, ""
     # UTF-16 mangles binary values, so the rows of such a dump are not counted.
-    counter = None if head.startswith(_UTF_16) else counter
+    counter = None if head.startswith(_UTF_16_BYTE_ORDER_MARKS) else counter
     if counter is not None:
         for at in range(0, len(head), TAIL_BYTES):
             counter.feed(head[at : at + TAIL_BYTES])
@@ -404,16 +415,16 @@ def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[
         size = os.fstat(opened.fileno()).st_size
         opened.seek(max(len(head), (size - 2 * TAIL_BYTES) // 2 * 2))
     tail, has_more = head[-TAIL_BYTES:], False
-    while piece := _read(stream, TAIL_BYTES):
+    while piece := _read_up_to_size(stream, TAIL_BYTES):
         tail, has_more = tail[-TAIL_BYTES:] + piece, True
         if counter is not None:
             counter.feed(piece)
-    return text, _text(tail, head) if has_more else ""
+    return text, _decode_backup_text(tail, head) if has_more else ""
 
 
 def _decompressed_stream(opened: IO[bytes], magic: bytes) -> IO[bytes]:
     """Wrap a file in the decompressor that its first bytes call for, if any."""
-    if _ZSTD.match(magic):
+    if _ZSTD_MAGIC_PATTERN.match(magic):
         stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
         return cast("IO[bytes]", stream)
     for begins, unpacking in _DECOMPRESSORS.items():
@@ -422,7 +433,7 @@ def _decompressed_stream(opened: IO[bytes], magic: bytes) -> IO[bytes]:
     return opened
 
 
-def _read(stream: IO[bytes], size: int) -> bytes:
+def _read_up_to_size(stream: IO[bytes], size: int) -> bytes:
     """Read up to `size` bytes, in several steps because a decompressor may return less at once."""
     found = bytearray()
     while len(found) < size and (piece := stream.read(min(size - len(found), 1 << 20))):
@@ -430,9 +441,9 @@ def _read(stream: IO[bytes], size: int) -> bytes:
     return bytes(found)
 
 
-def _text(data: bytes, head: bytes) -> str:
+def _decode_backup_text(data: bytes, head: bytes) -> str:
     """Decode the text, which is UTF-16 with a byte order mark if PowerShell's `>` wrote it."""
-    if head.startswith(_UTF_16):
+    if head.startswith(_UTF_16_BYTE_ORDER_MARKS):
         encoding = "utf-16-le" if head.startswith(b"\xff\xfe") else "utf-16-be"
         text = data.decode(encoding, "replace")
     else:

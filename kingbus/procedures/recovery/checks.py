@@ -8,17 +8,17 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.api_types import NewRecoveryData, RecoveryPlanData
-from kingbus.binlog.gtid import GtidSet, each_gtid
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_key, split_domain_server_key
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.left_out import is_many
+from kingbus.recovery.left_out import has_too_many_to_list
 from kingbus.recovery.left_out import named as names_of
-from kingbus.recovery.plan import lacking, text_of
+from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-RECOVERY_USER: Final = "recovery-"
+RECOVERY_USER_PREFIX: Final = "recovery-"
 """The name prefix of the temporary replication users that the relay creates for recoveries (`POST
 /recoveries`).
 """
@@ -26,21 +26,21 @@ LEAVE_OUT_USER_PREFIX: Final = "recovery-without-"
 """The name prefix of the temporary replication users of recoveries that skip transactions
 (`--without`).
 """
-_TABLE_OF_GTIDS: Final = (5, 7)
-_TABLE_UP_TO_DATE: Final = (8, 0, 17)
-NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
-_NAMED_MAX: Final = 500
+_GTID_TABLE_SINCE_VERSION: Final = (5, 7)
+_GTID_TABLE_CURRENT_VERSION: Final = (8, 0, 17)
+FLAVOR_DISPLAY_NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
+_GTID_TEXT_CHARS_MAX: Final = 500
 
 
-def is_resumed(status: TargetStatus) -> bool:
+def has_interrupted_recovery(status: TargetStatus) -> bool:
     """Tell whether an earlier recovery of this server was interrupted, which shows in the server
     still being set up to replicate as a recovery user.
     """
     replication = status.replication
-    return replication is not None and replication.user.startswith(RECOVERY_USER)
+    return replication is not None and replication.user.startswith(RECOVERY_USER_PREFIX)
 
 
-def leaves_out(replication: ReplicaStatus) -> bool:
+def channel_skips_transactions(replication: ReplicaStatus) -> bool:
     """Tell whether this replication channel belongs to a recovery that leaves out transactions."""
     return replication.user.startswith(LEAVE_OUT_USER_PREFIX)
 
@@ -63,7 +63,7 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
             hint="a recovery needs a restored server that nothing replicates from",
         )
     replication = status.replication
-    if replication is not None and not is_resumed(status):
+    if replication is not None and not has_interrupted_recovery(status):
         is_live = not replication.is_stopped
         dialect = Dialect.of(status.flavor, status.version)
         raise TargetError(
@@ -76,8 +76,8 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
             "the server has no GTIDs: gtid_mode is not ON",
             hint="restart it with gtid_mode=ON and enforce_gtid_consistency=ON",
         )
-    if not names_backup and not is_resumed(status):
-        check_contents(status)
+    if not names_backup and not has_interrupted_recovery(status):
+        check_gtids_cover_data(status)
     if status.filters:
         raise TargetError(
             f"the server has replication filters: {', '.join(status.filters)[:500]}",
@@ -101,7 +101,7 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
         )
 
 
-def check_contents(status: TargetStatus) -> None:
+def check_gtids_cover_data(status: TargetStatus) -> None:
     """Raise TargetError if the server may contain more than its GTID set."""
     if not status.tables:
         return
@@ -132,26 +132,31 @@ def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
     if status.flavor == MARIADB:
         return bool(status.purged)
     version = Dialect.of(status.flavor, status.version).version
-    if not _TABLE_OF_GTIDS <= version < _TABLE_UP_TO_DATE:
+    if not _GTID_TABLE_SINCE_VERSION <= version < _GTID_TABLE_CURRENT_VERSION:
         return False
-    return not lacking(status.purged, status.executed.subtract(own_writes(status)))
+    return not find_missing_gtids(
+        status.purged, status.executed.subtract(locally_written_gtids(status))
+    )
 
 
-def knows_its_set(status: TargetStatus) -> bool:
+def has_current_gtid_table(status: TargetStatus) -> bool:
     """Tell whether a physical copy of this server has its complete GTID set even without the binary
     logs, which is true from MySQL 8.0.17 on.
     """
     dialect = Dialect.of(status.flavor, status.version)
-    return not dialect.is_mariadb and dialect.version >= _TABLE_UP_TO_DATE
+    return not dialect.is_mariadb and dialect.version >= _GTID_TABLE_CURRENT_VERSION
 
 
-def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool) -> None:
+def check_server_against_sources(
+    status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool
+) -> None:
     """Raise TargetError if the restored server has another flavor than the binlog's sources, shares
     a source's server_uuid or server_id, or has unexplained transactions of its own.
     """
     if plan["flavor"] != status.flavor:
         raise TargetError(
-            f"the server is {NAMES[status.flavor]}, but the log is from {NAMES[plan['flavor']]}"
+            f"the server is {FLAVOR_DISPLAY_NAMES[status.flavor]}, but the "
+            f"log is from {FLAVOR_DISPLAY_NAMES[plan['flavor']]}"
         )
     if status.server_uuid and status.server_uuid in plan["source_uuids"]:
         raise TargetError(
@@ -159,13 +164,13 @@ def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup:
             "transactions would get the GTIDs of others",
             hint="stop it, delete auto.cnf in its data directory, and start it again",
         )
-    if status.server_id in _source_ids(plan):
+    if status.server_id in _source_server_ids(plan):
         raise TargetError(
             f"the server has the server_id of a source, {status.server_id}, so it would ignore "
             "that source's transactions",
             hint="SET GLOBAL server_id to another number, and change its configuration too",
         )
-    own = own_writes(status)
+    own = locally_written_gtids(status)
     if own and not names_backup:
         raise TargetError(
             f"the server has its own transactions, which the source never had: {own}",
@@ -173,7 +178,9 @@ def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup:
         )
 
 
-def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: GtidSet) -> None:
+def check_earlier_skipped_gtids(
+    status: TargetStatus, earlier: GtidSet | None, requested: GtidSet
+) -> None:
     """Raise TargetError if an interrupted recovery skipped transactions that the current recovery
     should apply.
 
@@ -188,11 +195,11 @@ def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: Gti
                 hint=f"repeat the command with the same --without, {undo}",
             )
         return
-    passed = earlier.subtract(lacking(status.executed, earlier)).subtract(requested)
+    passed = earlier.subtract(find_missing_gtids(status.executed, earlier)).subtract(requested)
     if passed:
         options = "the same --without options as then"
-        if not is_many(passed):
-            options = " ".join(f"--without {gtid}" for gtid in each_gtid(passed))
+        if not has_too_many_to_list(passed):
+            options = " ".join(f"--without {gtid}" for gtid in iter_gtid_strings(passed))
         raise TargetError(
             f"an earlier run left out {names_of(passed)}, but this one does not",
             hint=f"add {options}, {undo}",
@@ -214,24 +221,24 @@ def is_left_out(applied: Mapping[str, bool | None]) -> bool:
     return None not in applied.values()
 
 
-def check_contained(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
+def check_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
     """Raise TargetError if the server already contains the transactions to skip (`had`), but has
     not reached the recovery's target GTID set (`end`).
 
     If the server has reached the target, an earlier run has probably brought it there.
     """
-    if lacking(start, end):
+    if find_missing_gtids(start, end):
         raise TargetError(
             f"the server already contains {names_of(had)}, so it is too late to leave them out",
             hint="restore an older backup",
         )
 
 
-def check_unwritten(status: TargetStatus) -> None:
+def check_no_local_writes(status: TargetStatus) -> None:
     """Raise TargetError if the server has logged its own transactions since a run was
     interrupted.
     """
-    if own := own_writes(status):
+    if own := locally_written_gtids(status):
         dialect = Dialect.of(status.flavor, status.version)
         # Suggest setting the GTID set again only for MySQL. MariaDB stores its applied position
         # separately, so resetting the binary log does not lose it.
@@ -241,20 +248,21 @@ def check_unwritten(status: TargetStatus) -> None:
             else reset_gtid_statements(status, status.executed.subtract(own))[1:]
         )
         raise TargetError(
-            f"the server has written transactions of its own since the last run: {text_of(own)}",
+            "the server has written transactions of its own "
+            f"since the last run: {format_gtid_set(own)}",
             hint="if these transactions only fix the error that stopped the run, on the server: "
             f"{'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the command",
         )
 
 
-def check_end(status: TargetStatus, end: GtidSet) -> None:
+def check_not_past_end(status: TargetStatus, end: GtidSet) -> None:
     """Raise TargetError if an interrupted recovery has already applied transactions beyond the
     target GTID set `end`.
     """
-    if further := lacking(end, status.executed.subtract(own_writes(status))):
+    if further := find_missing_gtids(end, status.executed.subtract(locally_written_gtids(status))):
         raise TargetError(
             "an earlier run brought the server past that end: it already has "
-            f"{plain(str(further), _NAMED_MAX)}",
+            f"{escape_and_truncate(str(further), _GTID_TEXT_CHARS_MAX)}",
             hint="choose a later end, or restore the backup again",
         )
 
@@ -275,16 +283,23 @@ def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError
     )
 
 
-def _source_ids(plan: RecoveryPlanData) -> Collection[int]:
+def _source_server_ids(plan: RecoveryPlanData) -> Collection[int]:
     ends = GtidSet.parse(plan["end"])
-    return {*plan["source_ids"], *(split_key(uuid)[1] for uuid in ends.uuids() if is_key(uuid))}
+    return {
+        *plan["source_ids"],
+        *(split_domain_server_key(uuid)[1] for uuid in ends.uuids() if is_mariadb_key(uuid)),
+    }
 
 
-def own_writes(status: TargetStatus) -> GtidSet:
+def locally_written_gtids(status: TargetStatus) -> GtidSet:
     """Return the transactions that the server wrote itself, for example while it loaded a dump."""
     if status.flavor == MARIADB:
         uuids = status.executed.uuids()
-        own = {uuid for uuid in uuids if is_key(uuid) and split_key(uuid)[1] == status.server_id}
+        own = {
+            uuid
+            for uuid in uuids
+            if is_mariadb_key(uuid) and split_domain_server_key(uuid)[1] == status.server_id
+        }
     else:
         own = {bytes.fromhex(status.server_uuid.replace("-", ""))}
     return status.executed.only(own)
@@ -300,17 +315,17 @@ def check_matches_backup(
     server and treats them as its own. A server that an earlier run has brought to `end` also has
     more, and is accepted.
     """
-    if is_resumed(status):
+    if has_interrupted_recovery(status):
         return
-    if claimed is not None and (outside := lacking(claimed, backup)):
+    if claimed is not None and (outside := find_missing_gtids(claimed, backup)):
         raise TargetError(
             "the position in the dump is not one of this log: transactions before it are not in "
-            f"the dump's GTID_PURGED, as {plain(str(outside), _NAMED_MAX)}",
+            f"the dump's GTID_PURGED, as {escape_and_truncate(str(outside), _GTID_TEXT_CHARS_MAX)}",
             hint="name the GTID set that the backup contains: --backup-gtids SET",
         )
-    has = status.executed.subtract(own_writes(status))
-    more = lacking(backup, has)
-    is_at_end = not (lacking(end, has) or lacking(has, end))
+    has = status.executed.subtract(locally_written_gtids(status))
+    more = find_missing_gtids(backup, has)
+    is_at_end = not (find_missing_gtids(end, has) or find_missing_gtids(has, end))
     if not more or (is_at_end and has != claimed):
         return
     if status.tables and not backup:
@@ -318,7 +333,7 @@ def check_matches_backup(
     statements = "; ".join(reset_gtid_statements(status, backup))
     raise TargetError(
         "the server counts transactions as executed that are not in its backup: "
-        f"{plain(str(more), _NAMED_MAX)}",
+        f"{escape_and_truncate(str(more), _GTID_TEXT_CHARS_MAX)}",
         hint="if an earlier run applied them, name what it has now: --backup-gtids SET. If only "
         f"the backup was restored, on the server: {statements}; and repeat the command",
     )
@@ -330,17 +345,17 @@ def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     The statements delete the server's binary log. Raises TargetError if the server has transactions
     beyond the backup, other than those that it wrote while loading the backup.
     """
-    if is_resumed(status):
+    if has_interrupted_recovery(status):
         return []
-    own = own_writes(status)
+    own = locally_written_gtids(status)
     if status.tables and not backup and not status.executed.subtract(own):
         raise _empty_backup_error(status)
-    if not (own or lacking(status.executed, backup)):
+    if not (own or find_missing_gtids(status.executed, backup)):
         return []
-    if unknown := lacking(backup, status.executed.subtract(own)):
+    if unknown := find_missing_gtids(backup, status.executed.subtract(own)):
         raise TargetError(
             "the server has transactions that are not in the backup: "
-            f"{plain(str(unknown), _NAMED_MAX)}",
+            f"{escape_and_truncate(str(unknown), _GTID_TEXT_CHARS_MAX)}",
             hint="check that it was restored from this backup",
         )
     return reset_gtid_statements(status, backup)
@@ -360,6 +375,6 @@ def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     """
     dialect = Dialect.of(status.flavor, status.version)
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
-    setting = f"SET GLOBAL {variable}={quoted(text_of(backup))}"
+    setting = f"SET GLOBAL {variable}={quoted(format_gtid_set(backup))}"
     # MariaDB refuses to reset a binary log that it does not have.
     return [dialect.forget, setting] if status.has_binlog or not dialect.is_mariadb else [setting]

@@ -7,18 +7,18 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.inputs.table_patterns import TablePatterns, pattern_for
-from kingbus.procedures.mistakes.shapes import in_sql
+from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
+from kingbus.procedures.mistakes.shapes import quote_table_name
 from kingbus.procedures.recovery.evidence import some
-from kingbus.procedures.recovery.selection import has, option
+from kingbus.procedures.recovery.selection import format_only_option, has
 from kingbus.procedures.recovery.target import Target
 from kingbus.statements.statement import Table
-from kingbus.texts import shell_word, sql_name
+from kingbus.texts import quote_shell_word, quote_sql_identifier
 
-_DUMPS_HISTORY: Final = (10, 11)
+_DUMP_HISTORY_SINCE_VERSION: Final = (10, 11)
 
 
-def new_names(
+def select_renames_to_follow(
     renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
 ) -> dict[Table, Table]:
     """Select the source's later renames that the copy commands should apply to these `tables`.
@@ -47,8 +47,10 @@ def _rename_pairs(
 
 def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
     absent = sorted({new.schema for _, new in steps}.difference(schemas))
-    creates = "".join(f"CREATE DATABASE IF NOT EXISTS {sql_name(name)}; " for name in absent)
-    pairs = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in steps)
+    creates = "".join(
+        f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(name)}; " for name in absent
+    )
+    pairs = ", ".join(f"{quote_table_name(old)} TO {quote_table_name(new)}" for old, new in steps)
     return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
 
 
@@ -57,23 +59,26 @@ def commands(
 ) -> Iterator[str]:
     """Yield the shell lines that copy these tables to the source, one schema at a time.
 
-    `renamed` is the result of `new_names`.
+    `renamed` is the result of `select_renames_to_follow`.
     """
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
     # The source would refuse a dump that sets GTID_PURGED, and such a dump would not reach the
     # replicas.
     options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
-    if restored.versioned().intersection(tables) and restored.dialect.version >= _DUMPS_HISTORY:
+    if (
+        restored.list_versioned_tables().intersection(tables)
+        and restored.dialect.version >= _DUMP_HISTORY_SINCE_VERSION
+    ):
         options += " --dump-history"
 
     def login(address: Address) -> str:
         # For `localhost` the clients would ignore the port, and take the default server's socket.
-        place = f"--protocol=TCP --host={shell_word(address.host)} --port={address.port}"
-        return f"{place} --user={shell_word(restored.user)} -p"
+        place = f"--protocol=TCP --host={quote_shell_word(address.host)} --port={address.port}"
+        return f"{place} --user={quote_shell_word(restored.user)} -p"
 
     def rename(steps: Sequence[tuple[Table, Table]]) -> str:
-        sql = shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
+        sql = quote_shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
     schemas, steps = restored.schemas(), _rename_pairs(renamed, restored.tables_and_sequences())
@@ -83,15 +88,15 @@ def commands(
     for table in (renamed.get(table, table) for table in tables):
         by_schema.setdefault(table.schema, []).append(table.name)
     for number, (schema, own) in enumerate(by_schema.items(), 1):
-        names = " ".join(map(shell_word, (schema, *own)))
-        file = shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
-        create = f"CREATE DATABASE IF NOT EXISTS {sql_name(schema)}"
+        names = " ".join(map(quote_shell_word, (schema, *own)))
+        file = quote_shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
+        create = f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(schema)}"
         if schema in schemas:
             create += f" COLLATE {schemas[schema]}"
         # Load the dump only if it succeeded, because even a truncated dump begins with DROP TABLE.
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
-        yield f"{client} {login(source)} -e {shell_word(create, keeps_backticks=True)} &&"
-        load = f"{client} {login(source)} {shell_word(schema)} < {file}"
+        yield f"{client} {login(source)} -e {quote_shell_word(create, keeps_backticks=True)} &&"
+        load = f"{client} {login(source)} {quote_shell_word(schema)} < {file}"
         yield f"{load} &&" if number < len(by_schema) else load
     if steps:
         yield rename([(new, old) for old, new in reversed(steps)])
@@ -123,13 +128,13 @@ def cautions(
             f"This server lacks the changes of {some(stale)}. Make them here first, or the source "
             "loses them."
         )
-    if rounded := sorted(map(str, restored.with_floats().intersection(tables))):
+    if rounded := sorted(map(str, restored.list_tables_with_floats().intersection(tables))):
         yield (
             f"A dump rounds the FLOAT values in all rows of {some(rounded)} to 6 digits. To keep "
             "them, make those columns DOUBLE here, and FLOAT again at the source."
         )
-    versioned = sorted(map(str, restored.versioned().intersection(tables)))
-    if versioned and restored.dialect.version < _DUMPS_HISTORY:
+    versioned = sorted(map(str, restored.list_versioned_tables().intersection(tables)))
+    if versioned and restored.dialect.version < _DUMP_HISTORY_SINCE_VERSION:
         yield f"A dump of this version lacks the history of {some(versioned)}."
     tied = {
         other
@@ -137,10 +142,10 @@ def cautions(
         for own, other in ((key.parent, key.child), (key.child, key.parent))
         if own in tables and other not in tables
     }
-    if others := sorted(pattern_for(table.schema, table.name) for table in tied):
-        wider = TablePatterns.of(only).widened(others) if only else others
+    if others := sorted(exact_table_pattern(table.schema, table.name) for table in tied):
+        wider = TablePatterns.of(only).patterns_extended_by(others) if only else others
         yield (
             f"Foreign keys tie them to {some(others)}, which is not copied. Rows that a "
             "cascade deleted there stay lost, and rows may be left without their parents. To copy "
-            f"that too, repeat the command with {option(wider)}."
+            f"that too, repeat the command with {format_only_option(wider)}."
         )

@@ -10,56 +10,68 @@ from typing import Final
 
 from kingbus.statements.statement import Table
 
-LINE_BYTES_MAX: Final = 64 << 20
+DUMP_LINE_BYTES_MAX: Final = 64 << 20
 """The longest line that is parsed. A table with a longer line gets no row count."""
 TABLES_MAX: Final = 1_000_000
 SYSTEM_SCHEMAS: Final = ("mysql", "information_schema", "performance_schema", "sys")
 
-_HEADING_MAX: Final = 4096
-_HEADING: Final = re.compile(r"(?m)^-- (?:MySQL|MariaDB) dump ")
-_STATEMENT: Final = re.compile(
+_DUMP_HEADER_CHARS_MAX: Final = 4096
+_DUMP_HEADER_PATTERN: Final = re.compile(r"(?m)^-- (?:MySQL|MariaDB) dump ")
+_DUMP_STATEMENT_PATTERN: Final = re.compile(
     r"(?m)^(?:/\*!\d+ SET |CREATE (?:TABLE|DATABASE) |(?:INSERT|REPLACE) |LOCK TABLES )"
 )
-_SAVES: Final = "SET @OLD_CHARACTER_SET_CLIENT="
-_RESTORES: Final = "SET CHARACTER_SET_CLIENT=@OLD_CHARACTER_SET_CLIENT"
-_COMPLETED: Final = "\n-- Dump completed"
-_NAME: Final = rb"(`(?:[^`]|``)+`|\"(?:[^\"]|\"\")+\"|[^\s(;]+)"
-_USE: Final = re.compile(rb"USE " + _NAME)
-_HOST: Final = re.compile(rb"-- Host: \S* +Database: (.*?)\s*$")
-_CREATE: Final = re.compile(rb"CREATE TABLE (?:IF NOT EXISTS )?" + _NAME)
-_PRIMARY_KEY: Final = b"  PRIMARY KEY "
-_UNCOUNTED: Final = re.compile(
+_SAVE_CHARSET_STATEMENT: Final = "SET @OLD_CHARACTER_SET_CLIENT="
+_RESTORE_CHARSET_STATEMENT: Final = "SET CHARACTER_SET_CLIENT=@OLD_CHARACTER_SET_CLIENT"
+_DUMP_COMPLETED_COMMENT: Final = "\n-- Dump completed"
+_IDENTIFIER_REGEX: Final = rb"(`(?:[^`]|``)+`|\"(?:[^\"]|\"\")+\"|[^\s(;]+)"
+_USE_STATEMENT_PATTERN: Final = re.compile(rb"USE " + _IDENTIFIER_REGEX)
+_HOST_COMMENT_PATTERN: Final = re.compile(rb"-- Host: \S* +Database: (.*?)\s*$")
+_CREATE_TABLE_PATTERN: Final = re.compile(rb"CREATE TABLE (?:IF NOT EXISTS )?" + _IDENTIFIER_REGEX)
+_PRIMARY_KEY_LINE_PREFIX: Final = b"  PRIMARY KEY "
+_UNCOUNTED_ENGINE_PATTERN: Final = re.compile(
     rb"(?i)\) ENGINE=(?:MRG_MyISAM|FEDERATED|MEMORY|CONNECT|SPIDER|.* WITH SYSTEM VERSIONING)"
 )
 """Matches tables whose rows are stored elsewhere, are lost at a restart, or are dumped with
 history.
 """
-_PROGRAM: Final = re.compile(
+_STORED_PROGRAM_PATTERN: Final = re.compile(
     rb"/\*!50003 CREATE\*/ .{0,600}?/\*!50003 (?P<triggers>TRIGGER) "
     rb"|CREATE DEFINER=\S+ (?P<routines>PROCEDURE|FUNCTION) |/\*!50001 (?P<views>VIEW) "
 )
 """Matches the creation of a trigger, routine or view. The groups are named after the tables of
 information_schema.
 """
-_INSERT: Final = re.compile(rb"(?:INSERT|REPLACE) +(?:(?:DELAYED|IGNORE) +)*INTO " + _NAME)
+_INSERT_STATEMENT_PATTERN: Final = re.compile(
+    rb"(?:INSERT|REPLACE) +(?:(?:DELAYED|IGNORE) +)*INTO " + _IDENTIFIER_REGEX
+)
 
 
 def is_dump(head: str) -> bool:
     """Tell whether a file that starts with `head` is an SQL dump rather than a backup's
     metadata.
     """
-    return bool(_HEADING.search(head, 0, _HEADING_MAX) or _STATEMENT.search(head))
+    return bool(
+        _DUMP_HEADER_PATTERN.search(head, 0, _DUMP_HEADER_CHARS_MAX)
+        or _DUMP_STATEMENT_PATTERN.search(head)
+    )
 
 
 def truncation_reason(head: str, tail: str) -> str:
     """Return the evidence that a dump with this `head` and `tail` is truncated, or an empty
     string.
     """
-    if _HEADING.search(head, 0, _HEADING_MAX):
+    if _DUMP_HEADER_PATTERN.search(head, 0, _DUMP_HEADER_CHARS_MAX):
         # If one file has several dumps, only the last dump is checked.
-        last = max((heading.start() for heading in _HEADING.finditer(tail)), default=0)
-        return "" if _COMPLETED in tail[last:] else "it does not end with `-- Dump completed`"
-    if _SAVES in head[:_HEADING_MAX] and _RESTORES not in tail:  # --skip-comments
+        last = max((heading.start() for heading in _DUMP_HEADER_PATTERN.finditer(tail)), default=0)
+        return (
+            ""
+            if _DUMP_COMPLETED_COMMENT in tail[last:]
+            else "it does not end with `-- Dump completed`"
+        )
+    if (
+        _SAVE_CHARSET_STATEMENT in head[:_DUMP_HEADER_CHARS_MAX]
+        and _RESTORE_CHARSET_STATEMENT not in tail
+    ):  # --skip-comments
         return "it does not set back the settings that it changes at its beginning"
     line = tail.rstrip().rpartition("\n")[2]
     return "" if line.endswith(";") or line.startswith("--") else "it ends inside a statement"
@@ -69,7 +81,10 @@ def has_end_mark(head: str) -> bool:
     """Tell whether a dump that starts with `head` has an end mark, so that any truncation is
     noticed.
     """
-    return bool(_HEADING.search(head, 0, _HEADING_MAX)) or _SAVES in head[:_HEADING_MAX]
+    return (
+        bool(_DUMP_HEADER_PATTERN.search(head, 0, _DUMP_HEADER_CHARS_MAX))
+        or _SAVE_CHARSET_STATEMENT in head[:_DUMP_HEADER_CHARS_MAX]
+    )
 
 
 class RowCounter:
@@ -101,7 +116,7 @@ class RowCounter:
 
     def feed(self, data: bytes) -> None:
         first, *lines = data.split(b"\n")
-        self._is_too_long |= len(self._begun) + len(first) > LINE_BYTES_MAX
+        self._is_too_long |= len(self._begun) + len(first) > DUMP_LINE_BYTES_MAX
         if not self._is_too_long:
             self._begun += first
         if not lines:
@@ -116,41 +131,50 @@ class RowCounter:
             self._count(self._filled, line, is_whole=is_whole)
             return
         self._filled = None
-        if (program := _PROGRAM.match(line)) and self._schema not in {"", *SYSTEM_SCHEMAS}:
+        if (program := _STORED_PROGRAM_PATTERN.match(line)) and self._schema not in {
+            "",
+            *SYSTEM_SCHEMAS,
+        }:
             self.programs[str(program.lastgroup)] += 1
         elif line.startswith(b"DELIMITER "):
             self._is_in_program = line.split()[1:] != [b";"]
         elif self._is_in_program:
             return  # Skip the body of a trigger or procedure, because it may contain any statement.
-        elif found := _USE.match(line) or _HOST.match(line):
-            self._schema = _unquoted(found[1])
-        elif (found := _CREATE.match(line)) and (table := self._table(found[1])):
+        elif found := _USE_STATEMENT_PATTERN.match(line) or _HOST_COMMENT_PATTERN.match(line):
+            self._schema = _unquote_identifier(found[1])
+        elif (found := _CREATE_TABLE_PATTERN.match(line)) and (
+            table := self._resolve_table_name(found[1])
+        ):
             self.tables[table], self._last = 0, table
             self.keyless[table] = None
             self.partial |= {table: None} if self._has_comments else {}
         elif line.startswith(b"-- Table structure for table "):
             self._has_comments, self._last = True, None
-        elif self._last is not None and line.startswith((b"-- ", b") ENGINE=", _PRIMARY_KEY)):
-            self._describe(self._last, line)
-        elif (found := _INSERT.match(line)) and (table := self._table(found[1])):
+        elif self._last is not None and line.startswith(
+            (b"-- ", b") ENGINE=", _PRIMARY_KEY_LINE_PREFIX)
+        ):
+            self._parse_table_detail_line(self._last, line)
+        elif (found := _INSERT_STATEMENT_PATTERN.match(line)) and (
+            table := self._resolve_table_name(found[1])
+        ):
             self._filled = table
             self._count(table, line.partition(b" VALUES")[2], is_whole=is_whole)
 
-    def _describe(self, table: Table, line: bytes) -> None:
-        if _UNCOUNTED.match(line):
+    def _parse_table_detail_line(self, table: Table, line: bytes) -> None:
+        if _UNCOUNTED_ENGINE_PATTERN.match(line):
             self.tables[table] = None
             self.partial.pop(table, None)
         elif line.startswith(b"-- Dumping data for table "):
             self.partial.pop(table, None)
-        elif line.startswith(_PRIMARY_KEY):
+        elif line.startswith(_PRIMARY_KEY_LINE_PREFIX):
             self.keyless.pop(table, None)
         elif line.startswith(b"-- WHERE: "):
             self.partial[table] = None
 
-    def _table(self, name: bytes) -> Table | None:
+    def _resolve_table_name(self, name: bytes) -> Table | None:
         if self._schema in {"", *SYSTEM_SCHEMAS} or len(self.tables) >= TABLES_MAX:
             return None
-        return Table(self._schema, _unquoted(name))
+        return Table(self._schema, _unquote_identifier(name))
 
     def _count(self, table: Table, rows: bytes, *, is_whole: bool) -> None:
         bare = b"".join(rows.replace(b"\\\\", b"").replace(b"\\'", b"").split(b"'")[::2])
@@ -159,7 +183,7 @@ class RowCounter:
         self.tables[table] = before + count if before is not None and is_whole else None
 
 
-def _unquoted(name: bytes) -> str:
+def _unquote_identifier(name: bytes) -> str:
     quote = name[:1]
     if quote in {b"`", b'"'}:
         name = name[1:-1].replace(quote * 2, quote)

@@ -8,17 +8,19 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.checks import knows_its_set, own_writes
+from kingbus.procedures.recovery.checks import has_current_gtid_table, locally_written_gtids
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.plan import lacking, text_of
+from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.statements.statement import Table
-from kingbus.texts import and_more, plain
+from kingbus.texts import and_more_suffix, escape_and_truncate
 
-NAMED_MAX: Final = 3
-SET_CHARACTERS_MAX: Final = 500
+NAMES_IN_MESSAGE_MAX: Final = 3
+GTID_SET_CHARS_MAX: Final = 500
 
 
-def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Table, Table]:
+def match_dumped_table_names(
+    dumped: Collection[Table], found: Collection[Table]
+) -> dict[Table, Table]:
     """Map each dumped table that the server has to its name on the server, which may be in lower
     case.
     """
@@ -30,7 +32,9 @@ def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Tab
     }
 
 
-def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
+def check_dumped_tables_exist(
+    dumped: Collection[Table], there: Collection[Table], backup: GtidSet
+) -> None:
     """Raise TargetError unless the restored server has all tables of the dump. `there` lists the
     dumped tables that were found on the server.
     """
@@ -38,15 +42,17 @@ def check_tables(dumped: Collection[Table], there: Collection[Table], backup: Gt
         raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
 
 
-def check_rows(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
+def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
     """Raise TargetError unless the server has as many rows as the dump."""
     if dumped != found:
         raise _backup_mismatch_error(
-            f"{plain(str(table))} has {found:,} rows there, and {dumped:,} in the dump", backup
+            f"{escape_and_truncate(str(table))} has {found:,} "
+            f"rows there, and {dumped:,} in the dump",
+            backup,
         )
 
 
-def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
+def check_stored_program_count(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
     """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
     if found < dumped:
         raise _backup_mismatch_error(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
@@ -63,7 +69,7 @@ def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
     return TargetError(
         f"the server does not hold this backup: {why}",
         hint="check the address, or restore the backup again. If it differs on purpose, name only "
-        f"the set: --backup-gtids '{text_of(backup)}'",
+        f"the set: --backup-gtids '{format_gtid_set(backup)}'",
     )
 
 
@@ -71,18 +77,18 @@ def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
     """Return the transactions that a reset would delete from the server's binary log or GTID
     set.
     """
-    return status.executed.subtract(status.purged).union(own_writes(status))
+    return status.executed.subtract(status.purged).union(locally_written_gtids(status))
 
 
-def is_older(status: TargetStatus, backup: GtidSet) -> bool:
+def is_older_than_backup(status: TargetStatus, backup: GtidSet) -> bool:
     """Tell whether the server's GTID set is not empty but lacks transactions of the named backup,
     as if the server had been restored from an older backup.
     """
-    has = status.executed.subtract(own_writes(status))
-    return bool(has and lacking(has, backup))
+    has = status.executed.subtract(locally_written_gtids(status))
+    return bool(has and find_missing_gtids(has, backup))
 
 
-def may_reset(
+def may_reset_binlog(
     status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
 ) -> bool:
     """Tell whether the server's binary log contains nothing but the loading of the backup.
@@ -90,34 +96,34 @@ def may_reset(
     `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
     `is_untouched` means that the server's own transactions changed only system tables.
     """
-    logged, own = gtids_lost_by_reset(status), own_writes(status)
-    has_set = bool(backup) and not lacking(status.executed.subtract(own), backup)
+    logged, own = gtids_lost_by_reset(status), locally_written_gtids(status)
+    has_set = bool(backup) and not find_missing_gtids(status.executed.subtract(own), backup)
     if has_set:
         return holds_dump or is_untouched
-    if is_older(status, backup) and knows_its_set(status):
+    if is_older_than_backup(status, backup) and has_current_gtid_table(status):
         return False
     # A server with the source's transactions in its binary log is a lagging replica, and must not
     # be reset.
     return not logged or (own.contains(logged) and (holds_dump or is_untouched))
 
 
-def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
+def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> str:
     """Raise TargetError unless the operator has named the GTIDs that a reset deletes. Return a
     warning.
     """
     logged = gtids_lost_by_reset(status) or status.executed
-    named = text_of(logged)
-    if discarded is None or text_of(discarded) != named:
+    named = format_gtid_set(logged)
+    if discarded is None or format_gtid_set(discarded) != named:
         raise TargetError(
             "the server's binary log and GTID set would be reset, but nothing shows that it holds "
             f"just this backup. It has {status.tables:,} tables and the transactions "
-            f"{plain(named, SET_CHARACTERS_MAX)}",
+            f"{escape_and_truncate(named, GTID_SET_CHARS_MAX)}",
             hint="check the address. If these transactions only come from restoring the backup: "
             f"--discard-gtids '{named}'",
         )
     return (
         f"nothing shows that the server held just the backup: it had the transactions "
-        f"{plain(named, SET_CHARACTERS_MAX)}"
+        f"{escape_and_truncate(named, GTID_SET_CHARS_MAX)}"
     )
 
 
@@ -136,4 +142,6 @@ def cascaded_tables(
 
 def some(names: Sequence[str]) -> str:
     """Format the first few names for a message, followed by the number of remaining names."""
-    return ", ".join(map(plain, names[:NAMED_MAX])) + and_more(len(names) - NAMED_MAX)
+    return ", ".join(map(escape_and_truncate, names[:NAMES_IN_MESSAGE_MAX])) + and_more_suffix(
+        len(names) - NAMES_IN_MESSAGE_MAX
+    )

@@ -2,17 +2,17 @@
 
 from collections.abc import Callable
 
-from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.rows.exact_rows import stored_values
+from kingbus.rows.exact_rows import split_raw_row_values
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.statements.course import SchemaHistory, Step, column_histories
+from kingbus.statements.course import SchemaHistory, Step, trace_column_changes
 from kingbus.statements.statement import DELETE, INSERT, Table
 
 
-class KeptNulls(TransactionReader):
+class RemovedNullScanner(TransactionReader):
     """Scans the transactions that a recovery skips for NULL values that they removed from a column
     which later DDL makes NOT NULL. The methods raise MalformedEventError.
     """
@@ -31,10 +31,10 @@ class KeptNulls(TransactionReader):
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         course = self._course_of(self.gtid, table)
-        kind = ROW_EVENTS[event[EVENT_TYPE_AT]]
+        kind = ROW_EVENTS[event[EVENT_TYPE_OFFSET]]
         names = [spec.name for spec in course.former or ()]
         mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-        for column in column_histories(course.steps, names) if names else ():
+        for column in trace_column_changes(course.steps, names) if names else ():
             required = [(step, spec) for step, spec in column.specs if spec.is_nullable is False]
             if not required or (key := (table, required[0][1].name)) in self.found:
                 continue
@@ -43,7 +43,7 @@ class KeptNulls(TransactionReader):
                 at = names.index(column.old)
                 if mapped.columns[at].is_nullable and kind != INSERT:
                     has_null = any(
-                        row.get(at, b"") is None for row in stored_values(mapped, event)[0]
+                        row.get(at, b"") is None for row in split_raw_row_values(mapped, event)[0]
                     )
             elif not (column.old or first.is_generated or first.is_nullable is False):
                 # The deleted rows missed any backfill of the added column, so they would have NULL

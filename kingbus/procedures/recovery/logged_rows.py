@@ -11,26 +11,26 @@ from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, shortened
-from kingbus.procedures.mistakes.log.changes import steps_of
-from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, shorten_long_literal
+from kingbus.procedures.mistakes.log.changes import row_changes_of_event
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import ABSENT, Image
+from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table
 
-TABLES_MAX: Final = 50
-ROWS_MAX: Final = 200
+SAMPLED_TABLES_MAX: Final = 50
+SAMPLED_ROWS_MAX: Final = 200
 """The maximum number of rows that are sampled from each table, both before and after the server's
 GTID position in the binlog.
 """
 KEYLESS_ROWS_MAX: Final = 10
 """The most rows sampled from a table without a unique key, where each lookup is a scan."""
-_STATES_MAX: Final = 8
+_STATES_PER_ROW_MAX: Final = 8
 _UNPACKED_BYTES_MAX: Final = 8 << 20
 """The limit on uncompressed bytes, because a compressed transaction may expand far beyond its
 size.
@@ -48,7 +48,7 @@ class LoggedRow:
 
     shape: TableStructure
     key: Key
-    image: Image
+    image: RowImage
     gtid: str
     is_later: bool
     """Whether the transaction `gtid` comes after the server's GTID position, so that the server
@@ -58,7 +58,7 @@ class LoggedRow:
     """For a row that was changed before the server's GTID position, the sequence number of that
     change. A higher number is a more recent change.
     """
-    others: list[Image] = field(default_factory=list)
+    others: list[RowImage] = field(default_factory=list)
     """Other states of the row, nearest first: its earlier states if the row was sampled before the
     server's GTID position, and otherwise its later states.
     """
@@ -68,7 +68,7 @@ class LoggedRow:
     """
 
 
-class LoggedRows(TransactionReader):
+class BinlogRowSampler(TransactionReader):
     """Samples rows from the transactions before a GTID set, and from those after it once `is_later`
     is set.
 
@@ -89,7 +89,7 @@ class LoggedRows(TransactionReader):
         self._shape_of = shape_of
         self._shapes: dict[Table, TableStructure | None] = {}
         self._columns: dict[Table, list[Definition]] = {}
-        self._decoders = Decoders(self._columns, is_mariadb=is_mariadb)
+        self._decoders = RowDecoderCache(self._columns, is_mariadb=is_mariadb)
         self._earlier: dict[Table, dict[Key, LoggedRow]] = {}
         self._later: dict[Table, dict[Key, LoggedRow]] = {}
         self._hidden: set[Table] = set()
@@ -115,10 +115,10 @@ class LoggedRows(TransactionReader):
         and listed in `row.others`.
         """
         is_hidden = self._is_over or any(map(row.shape.table.meets, self._hidden))
-        return not is_hidden and len(row.others) < _STATES_MAX
+        return not is_hidden and len(row.others) < _STATES_PER_ROW_MAX
 
     def _read(self, event: bytes) -> None:
-        type_ = event[EVENT_TYPE_AT]
+        type_ = event[EVENT_TYPE_OFFSET]
         self._bytes += len(event)
         if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
             self._discard_all_tables()
@@ -149,7 +149,7 @@ class LoggedRows(TransactionReader):
                 del self._earlier[each]
 
     def _shape(self, table: Table) -> TableStructure | None:
-        if table not in self._shapes and len(self._columns) < TABLES_MAX:
+        if table not in self._shapes and len(self._columns) < SAMPLED_TABLES_MAX:
             shape = self._shapes[table] = self._shape_of(table)
             if shape is not None:
                 self._columns[table] = list(shape.columns)
@@ -166,32 +166,34 @@ class LoggedRows(TransactionReader):
             return
         names = [column.name.lower() for column in decoder.columns]
         places = [names.index(name) for name in shape.key]
-        for before, after in steps_of(rows):
+        for before, after in row_changes_of_event(rows):
             old, new = (tuple(each[at] for at in places if each) for each in (before, after))
             if "" in (*old, *new) or self.gtid in self.unsure:
                 self._discard_table(table)
                 return
             if old == new:
-                self._note(shape, old, before, after)
+                self._record_sampled_row(shape, old, before, after)
                 continue
             if old:
-                self._note(shape, old, before, [])
+                self._record_sampled_row(shape, old, before, [])
             if new:
-                self._note(shape, new, [], after)
+                self._record_sampled_row(shape, new, [], after)
 
-    def _note(self, shape: TableStructure, key: Key, before: Image, after: Image) -> None:
-        gtid, room = self.gtid, ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
+    def _record_sampled_row(
+        self, shape: TableStructure, key: Key, before: RowImage, after: RowImage
+    ) -> None:
+        gtid, room = self.gtid, SAMPLED_ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
         if self.is_later:
             rows = self._later.setdefault(shape.table, {})
             if key not in rows and len(rows) < room:
                 rows[key] = LoggedRow(shape=shape, key=key, image=before, gtid=gtid, is_later=True)
-            if key in rows and len(rows[key].others) < _STATES_MAX:
+            if key in rows and len(rows[key].others) < _STATES_PER_ROW_MAX:
                 rows[key].others.append(after)
                 rows[key].changed_by.append(gtid)
             return
         rows = self._earlier.setdefault(shape.table, {})
         known = rows.pop(key, None)
-        others = [before, *(known.others if known else ())][:_STATES_MAX]
+        others = [before, *(known.others if known else ())][:_STATES_PER_ROW_MAX]
         self._count += 1
         rows[key] = LoggedRow(
             shape=shape,
@@ -224,7 +226,7 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
     return replace(shape, key=key, key_index="") if key else None
 
 
-def is_certain(row: LoggedRow) -> bool:
+def is_row_state_certain(row: LoggedRow) -> bool:
     """Tell whether the log proves the row's state, which an unlogged cascading delete may prevent.
 
     Without a unique key the log can only prove that a row exists, because a deleted row may have a
@@ -236,16 +238,16 @@ def is_certain(row: LoggedRow) -> bool:
     return not may_vanish or bool(row.image) == row.is_later
 
 
-def lookup_values(row: LoggedRow, image: Image) -> Image:
+def lookup_values(row: LoggedRow, image: RowImage) -> RowImage:
     """Return the values by which to look up an image of a row; only its key for an empty image."""
     key, unlogged = (
         dict(zip(row.shape.key, row.key, strict=True)),
         _columns_set_by_cascades(row.shape),
     )
     names = [each.name.lower() for each in row.shape.columns if not each.is_hidden]
-    values = image or [key.get(name, ABSENT) for name in names]
+    values = image or [key.get(name, UNLOGGED_VALUE) for name in names]
     return [
-        ABSENT if name in unlogged else shortened(value)
+        UNLOGGED_VALUE if name in unlogged else shorten_long_literal(value)
         for name, value in zip(names, values, strict=True)
     ]
 

@@ -14,29 +14,29 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.procedures.mistakes.columns.former_types import (
     as_specified,
     is_wider_integer,
-    keeps_members,
+    keeps_enum_member_numbers,
     value_loss_reason,
 )
-from kingbus.procedures.mistakes.data_migrations import DataMigration, DataMigrations
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.found import Found, is_among
+from kingbus.procedures.mistakes.data_migrations import DataMigration, DataMigrationFinder
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_in_gtid_set
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
-from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
+from kingbus.procedures.mistakes.migrations import read_ddl_timeline
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.mistakes.summary import Summary
-from kingbus.procedures.recovery.kept_nulls import KeptNulls
-from kingbus.procedures.recovery.planning import given_up_in
+from kingbus.procedures.recovery.kept_nulls import RemovedNullScanner
+from kingbus.procedures.recovery.planning import abandoned_gtids_of_plan
 from kingbus.procedures.recovery.target import Target
 from kingbus.recovery.dependence import STATEMENT
-from kingbus.recovery.plan import lacking
+from kingbus.recovery.plan import find_missing_gtids
 from kingbus.rows.definitions import Definition
 from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.alterations import alteration_of
 from kingbus.statements.course import SchemaHistory
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import INSERT, Table, read_statement
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,16 +56,16 @@ class Migrations:
     of_data: Sequence[DataMigration] = ()
 
 
-def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
+def gtids_up_to_recovery_end(history: RelayLogClient, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that the relay has received up to the recovery's target, including those
     that the recovery skips.
     """
-    received = history.received().subtract(given_up_in(plan))
-    return received.subtract(lacking(GtidSet.parse(plan["end"]), received))
+    received = history.received().subtract(abandoned_gtids_of_plan(plan))
+    return received.subtract(find_missing_gtids(GtidSet.parse(plan["end"]), received))
 
 
 def read_migrations(
-    history: History,
+    history: RelayLogClient,
     target: Target | None,
     plan: RecoveryPlanData,
     left_out: GtidSet,
@@ -81,43 +81,53 @@ def read_migrations(
         return Migrations()
     names = {name for some in changes.values() for name in some}
     own = history.select(Selection(gtids=left_out), Summary(), GtidSet())
-    everything = up_to_end(history, plan)
+    everything = gtids_up_to_recovery_end(history, plan)
     applied = everything.subtract(left_out)
     ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
-    timeline = read_timeline(history, own, names, applied, ignores_case=ignores_case)
+    timeline = read_ddl_timeline(history, own, names, applied, ignores_case=ignores_case)
     harmed = {name for kind in changes.keys() - {INSERT, STATEMENT} for name in changes[kind]}
     courses = _schema_histories(timeline, harmed)
 
-    ahead = lacking(GtidSet.parse(plan["from"]), everything)
+    ahead = find_missing_gtids(GtidSet.parse(plan["from"]), everything)
     schemas = {name.partition(".")[0] for name in names}
-    logged = history.logged_ddl(history.ddl_among(ahead.subtract(left_out)), schemas)
+    logged = history.read_ddl_statements(
+        history.find_ddl_in_gtid_set(ahead.subtract(left_out)), schemas
+    )
     folded = {name.casefold() for name in names}
     named = {table for ddl in logged for table in ddl.statement.tables}
     tables = {table for table in named if str(table).casefold() in folded and wanted(table)}
     followed = tables.union(*(course.names for course in courses))
     defined = (
-        list(_definitions(target, followed, Timeline(logged, ignores_case=ignores_case)))
+        list(
+            _read_create_table_statements(
+                target, followed, DdlTimeline(logged, ignores_case=ignores_case)
+            )
+        )
         if target
         else []
     )
-    known = Timeline([*defined, *logged], ignores_case=ignores_case)
+    known = DdlTimeline([*defined, *logged], ignores_case=ignores_case)
 
-    def course_of(hit: Found, table: Table) -> SchemaHistory:
-        return known.course(table, known.point_of(hit, len(defined)))
+    def course_of(hit: FoundTransaction, table: Table) -> SchemaHistory:
+        return known.course(table, known.ddl_position_of(hit, len(defined)))
 
-    def columns_of(hit: Found, table: Table, table_map: bytes) -> Sequence[str]:
-        course = timeline.course(table, timeline.point_of(hit))
+    def columns_of(hit: FoundTransaction, table: Table, table_map: bytes) -> Sequence[str]:
+        course = timeline.course(table, timeline.ddl_position_of(hit))
         columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
         former = [each.name for each in columns if each.is_named]
         # The server's definition fits an older row only if the server has applied no DDL since that
         # row.
-        is_unaltered = all(is_among(timeline.ddl[it.point].found, ahead) for it in course.steps)
+        is_unaltered = all(
+            is_in_gtid_set(timeline.ddl[it.point].found, ahead) for it in course.steps
+        )
         specs = course.former or (course_of(hit, table).former if is_unaltered else None)
         return [
             (course.column(it) or "").lower() for it in former or [it.name for it in specs or ()]
         ]
 
-    finder = DataMigrations(history, timeline, own[0], applied, columns_of, is_mariadb=is_mariadb)
+    finder = DataMigrationFinder(
+        history, timeline, own[0], applied, columns_of, is_mariadb=is_mariadb
+    )
     of_data = [
         migration
         for course in courses
@@ -127,10 +137,12 @@ def read_migrations(
     if not (target and tables):
         return Migrations(of_data=of_data)
     blank = Definition(name="", type="", mysql_version=() if is_mariadb else target.dialect.version)
-    start, is_ahead = known.point_of(own[0], len(defined)), ahead.contains(left_out)
+    start, is_ahead = known.ddl_position_of(own[0], len(defined)), ahead.contains(left_out)
     by_gtid = {hit["gtid"]: hit for hit in own}
-    nulls = KeptNulls(lambda gtid, table: course_of(by_gtid[gtid], table), is_mariadb=is_mariadb)
-    if is_ahead and any(_forbids_null(ddl, tables) for ddl in known.ddl[start:]):
+    nulls = RemovedNullScanner(
+        lambda gtid, table: course_of(by_gtid[gtid], table), is_mariadb=is_mariadb
+    )
+    if is_ahead and any(_ddl_makes_column_not_null(ddl, tables) for ddl in known.ddl[start:]):
         history.read(own, nulls)
     return Migrations(
         earlier=known.ddl[:start] if is_ahead else (),
@@ -139,7 +151,8 @@ def read_migrations(
             (
                 step.label,
                 (
-                    f"column {plain(name)} of {plain(str(table))} was made NOT NULL by "
+                    f"column {escape_and_truncate(name)} of "
+                    f"{escape_and_truncate(str(table))} was made NOT NULL by "
                     f"{step.label}, but has a NULL without the mistake"
                 ),
             )
@@ -147,7 +160,13 @@ def read_migrations(
             if wanted(table)
         ],
         doubts=[
-            (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
+            (
+                ddl.gtid,
+                (
+                    f"{escape_and_truncate(doubt)} by {ddl.gtid}, "
+                    "so the rows of the mistake may not fit"
+                ),
+            )
             for point, ddl in enumerate(known.ddl[start:], start)
             for table in tables.intersection(ddl.statement.tables)
             for doubt in _lossy_column_changes(known.tables, table, point, blank)
@@ -155,7 +174,7 @@ def read_migrations(
     )
 
 
-def _schema_histories(timeline: Timeline, names: set[str]) -> list[SchemaHistory]:
+def _schema_histories(timeline: DdlTimeline, names: set[str]) -> list[SchemaHistory]:
     """Return the schema histories of the tables that have had these names since the mistake."""
     courses: dict[Table, SchemaHistory] = {}
     tables = [Table(*name.split(".", 1)) for name in sorted(names)]
@@ -168,14 +187,16 @@ def _schema_histories(timeline: Timeline, names: set[str]) -> list[SchemaHistory
     return list(courses.values())
 
 
-def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
+def _ddl_makes_column_not_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
     changes = (
         () if tables.isdisjoint(ddl.statement.tables) else alteration_of(ddl.statement).columns
     )
     return any(each.old and each.spec and each.spec.is_nullable is False for each in changes)
 
 
-def _definitions(target: Target, tables: set[Table], ahead: Timeline) -> Iterator[LoggedDdl]:
+def _read_create_table_statements(
+    target: Target, tables: set[Table], ahead: DdlTimeline
+) -> Iterator[LoggedDdl]:
     """Yield the server's CREATE TABLE for these tables by any name, as if it were logged first."""
     for table in target.tables() & {name for each in tables for name in ahead.tables.names(each)}:
         # Skip MEMORY tables, because opening such a table would log a transaction.
@@ -200,7 +221,7 @@ def _lossy_column_changes(
         # Accept any wider integer type. Only a negative value could be lost, and such a value
         # either stops replication or is found when the rows are looked up.
         reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
-        if not (reason or keeps_members(old.members, new.members)):
+        if not (reason or keeps_enum_member_numbers(old.members, new.members)):
             reason = "had its members removed, renamed or reordered"
         if reason:
             yield f"column {old.name} of {table} {reason}"

@@ -8,37 +8,40 @@ from itertools import chain
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.history import History, patterns_for
-from kingbus.procedures.mistakes.log.decoders import Decoders
-from kingbus.procedures.mistakes.log.found import Found
-from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.procedures.mistakes.lookups import Lookup
-from kingbus.procedures.mistakes.migrations import read_timeline
-from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
+from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
+from kingbus.procedures.mistakes.log.found import FoundTransaction
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
+from kingbus.procedures.mistakes.lookups import RowLookup
+from kingbus.procedures.mistakes.migrations import read_ddl_timeline
+from kingbus.procedures.mistakes.row_files import (
+    list_rows_needing_backfill,
+    write_rows_to_json_file,
+)
 from kingbus.procedures.mistakes.selection import Selection
-from kingbus.procedures.mistakes.shapes import TableStructure, in_sql
+from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.recovery.evidence import some
 from kingbus.procedures.recovery.migrations import Migrations
-from kingbus.procedures.recovery.samples import TRANSACTIONS_MAX
+from kingbus.procedures.recovery.samples import SAMPLED_TRANSACTIONS_MAX
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.touched_rows import TouchedRows
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.statements.statement import DELETE, Statement, Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_RUNS_MAX: Final = 100
+_GTID_RANGES_PER_SEARCH_MAX: Final = 100
 """The most GTID ranges that fit into one search."""
 
 
-def first_of(history: History, gtids: GtidSet) -> list[Found]:
+def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[FoundTransaction]:
     """Find the first transactions of a GTID set in the log, oldest first."""
     asked = GtidSet()
-    for _, run in zip(range(_RUNS_MAX), gtids.runs(), strict=False):
+    for _, run in zip(range(_GTID_RANGES_PER_SEARCH_MAX), gtids.runs(), strict=False):
         asked.add(*run)
-    return history.among(asked, limit=TRANSACTIONS_MAX)[0]
+    return history.among(asked, limit=SAMPLED_TRANSACTIONS_MAX)[0]
 
 
 class MistakeCheck:
@@ -49,12 +52,12 @@ class MistakeCheck:
 
     def __init__(
         self,
-        history: History,
+        history: RelayLogClient,
         target: Target,
         wanted: Callable[[Table], bool],
         *,
         has_backup: bool,
-        precedes: Callable[[Found], bool],
+        precedes: Callable[[FoundTransaction], bool],
     ) -> None:
         """Set up the check. `precedes` tells whether the backup is known to be older than a
         transaction.
@@ -71,20 +74,20 @@ class MistakeCheck:
         self._wanted = wanted
         self._has_backup = has_backup
 
-    def check_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+    def check_next_not_applied(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
         """Yield warnings if the server's data shows the first transaction after the recovery's
         target, which is usually the mistake. The backup may already have contained that
         transaction.
         """
-        found = first_of(self._history, gtid) if self._has_backup else []
+        found = find_first_transactions(self._history, gtid) if self._has_backup else []
         tables = _TableResolver(
-            self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
+            self._target, found, DdlTimeline(), lambda table: compares_rows and self._wanted(table)
         )
-        with closing(TouchedRows(tables.decoder_of)) as touched:
+        with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
             self._history.read(found, touched)
-            yield from self._removal_warnings(touched)
+            yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
-                yield from self._row_warnings(touched, shape, set(), found[0])
+                yield from self._warn_of_differing_rows(touched, shape, set(), found[0])
 
     def of_left_out(
         self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
@@ -96,7 +99,7 @@ class MistakeCheck:
         """
         history, target, summary = self._history, self._target, Summary()
         found = history.select(Selection(gtids=gtids), summary, GtidSet())
-        timeline = read_timeline(
+        timeline = read_ddl_timeline(
             history,
             found,
             summary.tables,
@@ -108,20 +111,23 @@ class MistakeCheck:
             yield f"the tables of the mistake could not be followed: {timeline.unseen}"
         tables = _TableResolver(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
-        with closing(TouchedRows(tables.decoder_of)) as touched:
+        with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
             history.read(found, touched)
-            yield from self._removal_warnings(touched)
+            yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
-                yield from self._row_warnings(touched, shape, present, found[0])
+                yield from self._warn_of_differing_rows(touched, shape, present, found[0])
             if any(each.table in touched.shapes for each in migrations.of_data):
                 rows = (
-                    backfill_rows(shape, migrations.of_data, touched.former_rows(shape.table))
+                    list_rows_needing_backfill(
+                        shape, migrations.of_data, touched.former_rows(shape.table)
+                    )
                     for shape in touched.shapes.values()
                 )
-                self.backfill_file = write_rows("backfill", chain.from_iterable(rows))
+                self.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
         for table in filter(self._wanted, touched.unread):
             yield (
-                f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
+                f"the rows of {escape_and_truncate(str(table))} that "
+                "the mistake touched could not be compared: "
                 f"{touched.unread[table]}"
             )
         if children := sorted({str(key.child) for key in touched.repointed}):
@@ -130,39 +136,46 @@ class MistakeCheck:
                 "written there afterwards may now belong to another parent"
             )
         for child in {key.child for key in touched.orphaned if key.on_delete} & present:
-            if _was_replaced(timeline, child):
+            if _table_was_replaced(timeline, child):
                 yield (
-                    f"{plain(str(child))} was replaced by a copy after the mistake, so it lacks "
+                    f"{escape_and_truncate(str(child))} was replaced "
+                    "by a copy after the mistake, so it lacks "
                     "any rows that the mistake deleted there by a cascade"
                 )
-        for parent, child in self._parents_of_unlogged(touched, present).items():
+        for parent, child in self._find_cascading_parents(touched, present).items():
             former = timeline.former(parent, timeline.start) or parent
-            names = patterns_for(timeline.course(former, timeline.start).names)
+            names = format_table_patterns(timeline.course(former, timeline.start).names)
             if hit := next(
                 history.after(found[0], applied, page=1, table=names, kind=DELETE), None
             ):
                 yield (
-                    f"{hit['gtid']} deleted from {plain(str(parent))}, and may have taken along "
-                    f"rows of {plain(str(child))} that the mistake removed without logging them"
+                    f"{hit['gtid']} deleted from {escape_and_truncate(str(parent))}, "
+                    "and may have taken along "
+                    f"rows of {escape_and_truncate(str(child))} that "
+                    "the mistake removed without logging them"
                 )
 
-    def _removal_warnings(self, touched: TouchedRows) -> Iterator[str]:
+    def _warn_of_emptied_tables(self, touched: TouchedRows) -> Iterator[str]:
         for gtid, statement in touched.removals if self._has_backup else ():
-            if gone := _emptied_or_dropped(self._target, statement, self._wanted):
+            if gone := _list_emptied_tables(self._target, statement, self._wanted):
                 yield (
                     f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
                     "may have been taken across it, like a dump that took no snapshot"
                 )
 
-    def _row_warnings(
-        self, touched: TouchedRows, shape: TableStructure, related: set[Table], first: Found
+    def _warn_of_differing_rows(
+        self,
+        touched: TouchedRows,
+        shape: TableStructure,
+        related: set[Table],
+        first: FoundTransaction,
     ) -> Iterator[str]:
         """Look up on the recovered server the rows of one table that the mistake changed, and yield
         a warning for the first difference.
 
         Only foreign keys between `related` tables are checked.
         """
-        lookup = Lookup(self._target.query_with_long_timeout, shape)
+        lookup = RowLookup(self._target.query_with_long_timeout, shape)
         keys = [
             key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
         ]
@@ -170,34 +183,45 @@ class MistakeCheck:
         are_there = (not any(lookup.differing(rows)) for rows in results)
         if next(are_there, False) and all(are_there):
             yield (
-                f"{plain(str(shape.table))} has the rows that the mistake wrote, and the log does "
+                f"{escape_and_truncate(str(shape.table))} has the rows "
+                "that the mistake wrote, and the log does "
                 "not show whether it had them before. The backup may have had the mistake"
             )
         for rows in touched.batches(shape.table):
             self.rows[shape.table] += len(rows)
             if row := next(lookup.differing(rows), None):
                 yield (
-                    f"rows of {plain(str(shape.table))} are not as before the mistake, such as the "
+                    f"rows of {escape_and_truncate(str(shape.table))} are "
+                    "not as before the mistake, such as the "
                     f"row {lookup.name_of(row)}. The backup had the mistake, or later "
                     "transactions or their cascades have changed or deleted these rows"
                 )
                 return
             for key in keys:
-                for value in lookup.without_parent(rows, key):
+                for value in lookup.select_first_orphan_sql(rows, key):
                     yield (
-                        f"without the mistake, rows of {plain(str(key.child))} lack their parent "
-                        f"in {plain(str(key.parent))}, such as those that refer to {value}"
+                        "without the mistake, rows of "
+                        f"{escape_and_truncate(str(key.child))} lack their parent "
+                        f"in {escape_and_truncate(str(key.parent))}, "
+                        f"such as those that refer to {value}"
                     )
                     return
-        if self._has_backup and touched.only_lost_copies(shape.table) and not self._precedes(first):
-            count = f"SELECT COUNT(*) FROM {in_sql(shape.table)}"  # noqa: S608
+        if (
+            self._has_backup
+            and touched.only_deleted_keyless_rows(shape.table)
+            and not self._precedes(first)
+        ):
+            count = f"SELECT COUNT(*) FROM {quote_table_name(shape.table)}"  # noqa: S608
             yield (
-                f"{plain(str(shape.table))} has no key, so its rows do not show whether the backup "
+                f"{escape_and_truncate(str(shape.table))} has no key, "
+                "so its rows do not show whether the backup "
                 "already lacked the equal rows that the mistake deleted. Check the result of "
                 f"{count}, or name the backup with --backup"
             )
 
-    def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
+    def _find_cascading_parents(
+        self, touched: TouchedRows, present: set[Table]
+    ) -> dict[Table, Table]:
         """Map each table whose deletes cascade to rows that cannot be looked up to such a child
         table.
 
@@ -206,7 +230,7 @@ class MistakeCheck:
         """
         children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
         for _, statement in touched.removals:
-            children.update(filter(statement.may_name, present))
+            children.update(filter(statement.may_change_table, present))
         keys = [
             key
             for key in self._target.foreign_keys()
@@ -229,8 +253,8 @@ class _TableResolver:
     def __init__(
         self,
         target: Target,
-        found: Sequence[Found],
-        timeline: Timeline,
+        found: Sequence[FoundTransaction],
+        timeline: DdlTimeline,
         wanted: Callable[[Table], bool],
     ) -> None:
         self._timeline = timeline
@@ -238,17 +262,19 @@ class _TableResolver:
         self._shape_of = cache(target.shape)
         self._present = cache(target.tables)
         self._columns: dict[Table, Sequence[Definition]] = {}
-        self._decoders = Decoders(self._columns, timeline, is_mariadb=target.dialect.is_mariadb)
+        self._decoders = RowDecoderCache(
+            self._columns, timeline, is_mariadb=target.dialect.is_mariadb
+        )
         self._found = {hit["gtid"]: hit for hit in found}
 
-    def decoder_of(
+    def find_table_and_decoder(
         self, gtid: str, logged: Table, table_map: bytes
     ) -> tuple[TableStructure, ExactTable] | None:
         """Return the server's definition of a logged table, and a decoder for its rows.
 
         Return None for a table that is not to be compared. Raises InexactError.
         """
-        point = self._timeline.point_of(self._found[gtid], self._timeline.start)
+        point = self._timeline.ddl_position_of(self._found[gtid], self._timeline.start)
         table = self._timeline.present(logged, point)
         if table is None or not self._wanted(table):
             return None
@@ -260,7 +286,7 @@ class _TableResolver:
         return shape, self._decoders.of(table, table_map, point)
 
 
-def _was_replaced(timeline: Timeline, table: Table) -> bool:
+def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
     """Tell whether the table replaced another table after the mistake, as in an online schema
     change.
     """
@@ -272,7 +298,7 @@ def _was_replaced(timeline: Timeline, table: Table) -> bool:
     return timeline.tables.name_at(table, start, start) is not None
 
 
-def _emptied_or_dropped(
+def _list_emptied_tables(
     target: Target, statement: Statement, wanted: Callable[[Table], bool]
 ) -> list[str]:
     """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
@@ -281,7 +307,7 @@ def _emptied_or_dropped(
     named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
     if statement.verb == "TRUNCATE":
         present.difference_update(
-            target.empty_among([each for each in present if any(map(each.meets, named))])
+            target.list_empty_tables([each for each in present if any(map(each.meets, named))])
         )
     gone = [str(table) for table in named if not any(map(table.meets, present))]
     return [] if "EXISTS" in statement.options and len(gone) < len(named) else gone

@@ -10,7 +10,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.servers.replica_status import ReplicaStatus
 
-UNREACHED_SECONDS_MAX: Final = 15.0
+NODE_UNREACHABLE_SECONDS_MAX: Final = 15.0
 """How long a server tries to reach a node before it is sent to the next one."""
 
 
@@ -42,7 +42,7 @@ class Nodes:
         if replication.receives != "Connecting":
             self._reached_at = now
             return ""
-        if now - self._reached_at < UNREACHED_SECONDS_MAX:
+        if now - self._reached_at < NODE_UNREACHABLE_SECONDS_MAX:
             return ""
         why = str(replication.receive_error) or f"{self.present} does not answer"
         self._failed += 1

@@ -6,11 +6,11 @@ A transaction that a recovery left out appears there as an empty transaction; se
 from collections.abc import Collection
 from typing import Final
 
-from kingbus.binlog.checksum import CRC_BYTES, RESIDUE
+from kingbus.binlog.checksum import CRC32_RESIDUE, CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.crc import crc32
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.rows.row_counts import TableRows
@@ -18,8 +18,8 @@ from kingbus.servers.client import Client
 from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import QUERIES, Statement, Table, statement_of
 
-_BEGINS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
-_OF_FILES: Final = HEARTBEAT_TYPES | {
+_GTID_EVENT_TYPES: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
+_NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | {
     EventType.ROTATE,
     EventType.FORMAT_DESCRIPTION,
     EventType.PREVIOUS_GTIDS,
@@ -35,10 +35,12 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
     """
     found = None
     try:
-        for event in server.own_events(executed.subtract(gtid)):
-            if event[EVENT_TYPE_AT] in _BEGINS:
+        for event in server.stream_binlog_events(executed.subtract(gtid)):
+            if event[EVENT_TYPE_OFFSET] in _GTID_EVENT_TYPES:
                 found = False
-            elif event[EVENT_TYPE_AT] not in _OF_FILES and not _is_boundary(event):
+            elif event[
+                EVENT_TYPE_OFFSET
+            ] not in _NON_TRANSACTION_EVENT_TYPES and not _is_begin_or_commit(event):
                 return True
     except ServerError:
         return None
@@ -55,15 +57,15 @@ def leave_tables_alone(
     """
     left = gtids.count()
     try:
-        for event in server.own_events(executed.subtract(gtids)):
-            kind = event[EVENT_TYPE_AT]
-            left -= kind in _BEGINS
+        for event in server.stream_binlog_events(executed.subtract(gtids)):
+            kind = event[EVENT_TYPE_OFFSET]
+            left -= kind in _GTID_EVENT_TYPES
             schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
             if kind in QUERIES:
-                statement = _statement(event)
+                statement = _parse_query_event(event)
                 if statement.has_unknown_tables:
                     return False
-                if not _empties(statement, in_memory):
+                if not _statement_empties_table(statement, in_memory):
                     schemas = [table.schema for table in statement.tables]
             if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
                 return False
@@ -72,7 +74,7 @@ def leave_tables_alone(
     return not left
 
 
-def only_empty(
+def only_emptied_memory_tables(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table]
 ) -> bool:
     """Tell whether the binary log proves that these transactions only emptied the tables
@@ -80,11 +82,17 @@ def only_empty(
     """
     left = gtids.count()
     try:
-        for event in server.own_events(executed.subtract(gtids)):
-            kind = event[EVENT_TYPE_AT]
-            if kind in _BEGINS or kind in _OF_FILES or _is_boundary(event):
+        for event in server.stream_binlog_events(executed.subtract(gtids)):
+            kind = event[EVENT_TYPE_OFFSET]
+            if (
+                kind in _GTID_EVENT_TYPES
+                or kind in _NON_TRANSACTION_EVENT_TYPES
+                or _is_begin_or_commit(event)
+            ):
                 continue
-            if kind not in QUERIES or not _empties(_statement(event), in_memory):
+            if kind not in QUERIES or not _statement_empties_table(
+                _parse_query_event(event), in_memory
+            ):
                 return False
             left -= 1
     except (ServerError, MalformedEventError):
@@ -92,16 +100,16 @@ def only_empty(
     return not left
 
 
-def _statement(event: bytes) -> Statement:
-    return statement_of(event[:-CRC_BYTES] if crc32(event) == RESIDUE else event)
+def _parse_query_event(event: bytes) -> Statement:
+    return statement_of(event[:-CRC_BYTES] if crc32(event) == CRC32_RESIDUE else event)
 
 
-def _empties(statement: Statement, tables: Collection[Table]) -> bool:
+def _statement_empties_table(statement: Statement, tables: Collection[Table]) -> bool:
     is_emptying = statement.verb in {"TRUNCATE", "DELETE"} and len(statement.tables) == 1
     return is_emptying and statement.tables[0] in tables
 
 
-def _is_boundary(event: bytes) -> bool:
+def _is_begin_or_commit(event: bytes) -> bool:
     """Tell whether the event is a Query event with only BEGIN or COMMIT. The event may end in a
     checksum.
     """

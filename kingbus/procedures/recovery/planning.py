@@ -11,21 +11,25 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.recovery import (
     checks,
 )
 from kingbus.procedures.recovery.backup import BackupState
-from kingbus.procedures.recovery.scope import Scope, checked_scope
-from kingbus.procedures.recovery.start import check_holes, holes_in
+from kingbus.procedures.recovery.scope import RecoveryScope, determine_recovery_scope
+from kingbus.procedures.recovery.start import check_gtid_gaps_unapplied, find_gtid_gaps
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetStatus
-from kingbus.recovery.left_out import for_request, packed, split_unless_many
+from kingbus.recovery.left_out import (
+    compress_gtid_text,
+    encode_gtids_for_request,
+    split_unless_many,
+)
 from kingbus.recovery.left_out import named as names_of
-from kingbus.recovery.plan import lacking, text_of
-from kingbus.state.identity import identity_of
+from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
+from kingbus.state.identity import derive_server_identity
 
-PLAN_SECONDS_MAX: Final = 600.0
+PLAN_REQUEST_SECONDS_MAX: Final = 600.0
 """How long to wait for the relay to compute a recovery plan. To find the target transaction, the
 relay may have to read a large archived binlog file.
 """
@@ -54,7 +58,7 @@ class RecoveryOptions:
     last_received: bool = False
 
 
-class Planner:
+class RecoveryPlanner:
     """Requests recovery plans from the relay for one run. All methods block."""
 
     def __init__(self, api: AdminClient, target: Target, options: RecoveryOptions) -> None:
@@ -79,33 +83,38 @@ class Planner:
         """
 
     def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
-        body: PlanRecovery = {**end_fields(self._options.end), "search": False, **fields}
+        body: PlanRecovery = {**plan_fields_for_end(self._options.end), "search": False, **fields}
         # Compress the GTID set, because after an interrupted run the set may have a gap for every
         # skipped transaction of a batch job.
         if backup := body.get("backup_gtids"):
-            body["backup_gtids"] = packed(backup)
+            body["backup_gtids"] = compress_gtid_text(backup)
         if self.only:
             body.setdefault("only", list(self.only))
         return self._api.post_recovery_plan(
-            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+            body, channel=self._options.channel, seconds=PLAN_REQUEST_SECONDS_MAX
         )
 
-    def plan_from(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
+    def request_plan_from_gtids(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
         """Request the plan for a server that contains `start`, even if an earlier run was
         interrupted.
         """
         requested = self._options.left_out
-        missing = lacking(start, requested)
+        missing = find_missing_gtids(start, requested)
         had = requested.subtract(missing)
         self.is_left_out = checks.is_left_out(
             {names_of(gtids): self._was_applied(status, gtids) for gtids in split_unless_many(had)}
         )
-        body: PlanRecovery = {"backup_gtids": text_of(start), "without": for_request(missing)}
+        body: PlanRecovery = {
+            "backup_gtids": format_gtid_set(start),
+            "without": encode_gtids_for_request(missing),
+        }
         plan = self.plan(body)
-        noted = recorded_left_out(status, plan)
-        if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
-            checks.check_contained(start, had, GtidSet.parse(plan["end"]))
-        for gtid in split_unless_many(noted.subtract(lacking(start, noted)).subtract(requested)):
+        noted = recorded_skipped_gtids(status, plan)
+        if not (self.is_left_out or checks.has_interrupted_recovery(status) or noted.contains(had)):
+            checks.check_unwanted_not_in_backup(start, had, GtidSet.parse(plan["end"]))
+        for gtid in split_unless_many(
+            noted.subtract(find_missing_gtids(start, noted)).subtract(requested)
+        ):
             # Check the server's binary log instead of trusting the relay's record of skipped
             # transactions, because the server may since have been restored from a backup that
             # contains the transaction.
@@ -116,17 +125,17 @@ class Planner:
         self.left_out = requested.union(had)
         if not self.left_out or not plan["complete"]:
             return plan
-        more: PlanRecovery = {"left_out": for_request(had)} if had else {}
+        more: PlanRecovery = {"left_out": encode_gtids_for_request(had)} if had else {}
         return self.plan({**body, **more, "search": True})
 
-    def scope(self, status: TargetStatus, plan: RecoveryPlanData) -> Scope | None:
-        return checked_scope(
+    def scope(self, status: TargetStatus, plan: RecoveryPlanData) -> RecoveryScope | None:
+        return determine_recovery_scope(
             self.only,
             plan,
             self.plan,
             left_out=self.left_out,
             target=self._target,
-            server_uuid=uuid_of(status),
+            server_uuid=server_identity_of(status),
             channel=self._options.channel,
         )
 
@@ -140,7 +149,7 @@ class Planner:
         return True if found is None and self.earlier is not None else found
 
 
-def check_start(
+def check_start_gtids(
     api: AdminClient,
     target: Target,
     status: TargetStatus,
@@ -152,50 +161,60 @@ def check_start(
     """Raise TargetError if gaps in the server's GTID set make its starting point uncertain."""
     # Check the gaps in the GTID set only in a first run. After an interrupted run, the gaps are
     # transactions that were skipped or are being applied.
-    if not checks.is_resumed(status):
-        plan_after = partial(_plan_after, api, start, channel)
-        check_holes(target, status, start, History(api, channel), plan_after, is_named=is_named)
+    if not checks.has_interrupted_recovery(status):
+        plan_after = partial(_request_plan_up_to_gtid, api, start, channel)
+        check_gtid_gaps_unapplied(
+            target, status, start, RelayLogClient(api, channel), plan_after, is_named=is_named
+        )
 
 
-def holes_of(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
+def find_backup_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
     """Return the transactions that a backup's GTID set lacks before its newest transaction."""
-    return holes_in(start, History(api, channel), partial(_plan_after, api, start, channel))[0]
+    return find_gtid_gaps(
+        start, RelayLogClient(api, channel), partial(_request_plan_up_to_gtid, api, start, channel)
+    )[0]
 
 
-def _plan_after(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> RecoveryPlanData:
-    body: PlanRecovery = {"backup_gtids": packed(text_of(start)), "after": gtid, "search": False}
-    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_SECONDS_MAX)
+def _request_plan_up_to_gtid(
+    api: AdminClient, start: GtidSet, channel: str, gtid: str
+) -> RecoveryPlanData:
+    body: PlanRecovery = {
+        "backup_gtids": compress_gtid_text(format_gtid_set(start)),
+        "after": gtid,
+        "search": False,
+    }
+    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
 
 
-def end_fields(end: BeginRecovery) -> PlanRecovery:
+def plan_fields_for_end(end: BeginRecovery) -> PlanRecovery:
     """Return the fields of a request to begin a recovery that also apply to a request for a
     plan.
     """
     return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
 
 
-def backup_fields(backup: BackupState) -> PlanRecovery:
+def plan_fields_for_backup(backup: BackupState) -> PlanRecovery:
     """Convert a backup's GTID set or position to the fields of a request for a plan."""
     if backup.gtids is not None:
         return {"backup_gtids": str(backup.gtids)}
     return {"backup_file": backup.file, "backup_position": backup.position}
 
 
-def uuid_of(status: TargetStatus) -> str:
+def server_identity_of(status: TargetStatus) -> str:
     """Return the identifier, derived from server_uuid or server_id, under which the relay keeps its
     records about this database server.
     """
-    return identity_of(status.server_uuid, status.server_id)
+    return derive_server_identity(status.server_uuid, status.server_id)
 
 
-def recorded_left_out(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+def recorded_skipped_gtids(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that, according to the relay's records, earlier recoveries have skipped on
     this database server.
     """
-    return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
+    return GtidSet.parse(plan.get("left_out_at", {}).get(server_identity_of(status), ""))
 
 
-def given_up_in(plan: RecoveryPlanData) -> GtidSet:
+def abandoned_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that a recovery omits because they were lost in a change of source: the old
     source committed them, but the new source never applied them.
 

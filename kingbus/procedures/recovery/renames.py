@@ -8,13 +8,18 @@ from collections.abc import Collection, Sequence
 
 from kingbus.api_types import OnlyData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns
+from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns
 from kingbus.procedures.recovery.evidence import some
-from kingbus.procedures.recovery.selection import RECOVER_ALL_HINT, has, is_excluded, option
+from kingbus.procedures.recovery.selection import (
+    RECOVER_ALL_HINT,
+    format_only_option,
+    has,
+    is_excluded,
+)
 from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.plan import one_transaction
+from kingbus.recovery.plan import parse_single_gtid
 from kingbus.statements.statement import Table
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
 
 def needed(
@@ -28,26 +33,32 @@ def needed(
     found = [
         other["table"]
         for other in survey.get("other_names", ())
-        if other["is_created"] or tables is None or _among(other["table"], tables, survey)
+        if other["is_created"]
+        or tables is None
+        or _find_table_by_name(other["table"], tables, survey)
     ]
-    unknown = set(_unmatched(patterns, tables or ())).intersection(survey["unseen"])
+    unknown = set(_unmatched_patterns(patterns, tables or ())).intersection(survey["unseen"])
     for old, new in survey.get("later_names", {}).items():
-        if _listing(patterns, new) in unknown and not has(patterns, _table(old)):
+        if _pattern_matching_name(patterns, new) in unknown and not has(
+            patterns, _parse_table_pattern(old)
+        ):
             found.append(old)
     found = sorted(
         {it for it in found if it not in patterns.texts and not is_excluded(patterns, it)}
     )
-    return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+    return found if len(found) + len(patterns.texts) <= TABLE_PATTERNS_MAX else []
 
 
-def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[str]) -> None:
+def check_rename_schemas_exist(
+    added: Sequence[str], survey: OnlyData, schemas: Collection[str]
+) -> None:
     """Raise TargetError if a table to recover is renamed from or to a schema that the restored
     server lacks.
     """
     known = {name.lower() for name in (*schemas, *survey.get("new_schemas", ()))}
-    used = {_table(name).schema for name in added}
+    used = {_parse_table_pattern(name).schema for name in added}
     if absent := sorted(name for name in used if name.lower() not in known):
-        creates = "; ".join(f"CREATE DATABASE {sql_name(name)}" for name in absent)
+        creates = "; ".join(f"CREATE DATABASE {quote_sql_identifier(name)}" for name in absent)
         raise TargetError(
             f"a table is renamed from or to the schema {some(absent)}, which the server lacks",
             hint=f"on the server: SET sql_log_bin=0; {creates}; and repeat the command. If the "
@@ -55,11 +66,11 @@ def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[st
         )
 
 
-def given_later(survey: OnlyData) -> list[Table]:
+def names_given_after_end(survey: OnlyData) -> list[Table]:
     """List the new names that the source gave to tables by renaming them after the recovery's
     target.
     """
-    return [_table(name) for name in survey.get("later_names", {}).values()]
+    return [_parse_table_pattern(name) for name in survey.get("later_names", {}).values()]
 
 
 def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str) -> None:
@@ -70,18 +81,18 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
     others = [
         other
         for other in survey.get("other_names", ())
-        if not left_out.contains(one_transaction(other["gtid"]))
+        if not left_out.contains(parse_single_gtid(other["gtid"]))
     ]
     if not others:
         return
-    names = patterns.widened([other["table"] for other in others])
-    hint = f"use {option(names)}"
+    names = patterns.patterns_extended_by([other["table"] for other in others])
+    hint = f"use {format_only_option(names)}"
     if old := [other["table"] for other in others if not other["is_created"]]:
         hint = f"with a backup that has {some(old)}, {hint}"
     raise TargetError(
         f"transaction {others[0]['gtid']} cannot be filtered by --only: it renames one of the "
         f"tables from or to {some([others[0]['table']])}, which is not recovered",
-        hint=again or (hint if len(names) <= PATTERNS_MAX else RECOVER_ALL_HINT),
+        hint=again or (hint if len(names) <= TABLE_PATTERNS_MAX else RECOVER_ALL_HINT),
     )
 
 
@@ -91,28 +102,32 @@ def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> l
     A name refers to the table that had it at the end of the recovery. Failing that, it refers to
     the table that has it today, or else to the last table that had it.
     """
-    absent = _unmatched(asked, tables)
+    absent = _unmatched_patterns(asked, tables)
     later = {
         new: old
         for old, new in survey.get("later_names", {}).items()
-        if _among(old, tables, survey)
+        if _find_table_by_name(old, tables, survey)
     }
     followed = {
-        _among(at_end, tables, survey)
+        _find_table_by_name(at_end, tables, survey)
         for name, at_end in (survey.get("names_at_end", {}) | later).items()
-        if _listing(asked, name) in absent
+        if _pattern_matching_name(asked, name) in absent
     }
-    return [each for each in tables if each in followed or asked.pattern_of(each.schema, each.name)]
+    return [
+        each
+        for each in tables
+        if each in followed or asked.most_specific_pattern(each.schema, each.name)
+    ]
 
 
-def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
+def current_names_at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
     """Map each of the `tables` that the source renamed after the recovery's target to its current
     name on the source.
     """
     return {
-        table: _table(new)
+        table: _parse_table_pattern(new)
         for old, new in survey.get("later_names", {}).items()
-        if (table := _among(old, tables, survey))
+        if (table := _find_table_by_name(old, tables, survey))
     }
 
 
@@ -120,11 +135,12 @@ def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) 
     """List warnings that the recovered tables may not be the tables that the operator means by
     `--only`, because no table matches or because tables were renamed.
     """
-    found = [] if tables else [f"No table matches {option(asked.texts)} at that end."]
+    found = [] if tables else [f"No table matches {format_only_option(asked.texts)} at that end."]
     taken = [
         f"{new} was {old}"
         for old, new in survey.get("later_names", {}).items()
-        if _among(new, tables, survey) or (_listing(asked, new) and not _among(old, tables, survey))
+        if _find_table_by_name(new, tables, survey)
+        or (_pattern_matching_name(asked, new) and not _find_table_by_name(old, tables, survey))
     ]
     if taken:
         found.append(
@@ -135,20 +151,22 @@ def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) 
     return found
 
 
-def _table(pattern: str) -> Table:
+def _parse_table_pattern(pattern: str) -> Table:
     ((schema, name),) = TablePatterns.of([pattern]).names
     return Table(schema, name or "")
 
 
-def _listing(patterns: TablePatterns, name: str) -> str:
-    table = _table(name)
-    return patterns.pattern_of(table.schema, table.name)
+def _pattern_matching_name(patterns: TablePatterns, name: str) -> str:
+    table = _parse_table_pattern(name)
+    return patterns.most_specific_pattern(table.schema, table.name)
 
 
-def _among(name: str, tables: Collection[Table], survey: OnlyData) -> Table | None:
+def _find_table_by_name(name: str, tables: Collection[Table], survey: OnlyData) -> Table | None:
     one = TablePatterns.of([name], survey["ignores_case"])
-    return next((each for each in tables if one.pattern_of(each.schema, each.name)), None)
+    return next(
+        (each for each in tables if one.most_specific_pattern(each.schema, each.name)), None
+    )
 
 
-def _unmatched(patterns: TablePatterns, tables: Collection[Table]) -> tuple[str, ...]:
+def _unmatched_patterns(patterns: TablePatterns, tables: Collection[Table]) -> tuple[str, ...]:
     return patterns.unmatched((table.schema, table.name) for table in tables)

@@ -2,9 +2,14 @@
 
 from typing import Final
 
-from kingbus.servers.privileges import CONTROL_REPLICATION, SEE_REPLICATION, Needs, PrivilegeNeed
+from kingbus.servers.privileges import (
+    REPLICATION_ADMIN_PRIVILEGES,
+    SEE_REPLICATION,
+    PrivilegeNeed,
+    PrivilegeNeeds,
+)
 
-INSPECT: Final[Needs] = (
+INSPECTION_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see all binlog readers", both=("PROCESS",)),
     PrivilegeNeed(
         purpose="see all tables, events and triggers", both=("SELECT", "EVENT", "TRIGGER")
@@ -12,9 +17,9 @@ INSPECT: Final[Needs] = (
     *SEE_REPLICATION,
 )
 """The privileges for the checks before a recovery, which change nothing."""
-ALWAYS: Final[Needs] = (
-    *INSPECT,
-    *CONTROL_REPLICATION,
+REQUIRED_RECOVERY_PRIVILEGES: Final[PrivilegeNeeds] = (
+    *INSPECTION_PRIVILEGES,
+    *REPLICATION_ADMIN_PRIVILEGES,
     PrivilegeNeed(
         purpose="set GTIDs and workers",
         mysql=("SYSTEM_VARIABLES_ADMIN",),
@@ -23,7 +28,7 @@ ALWAYS: Final[Needs] = (
     PrivilegeNeed(purpose="read the server's binary log", mysql=("REPLICATION SLAVE",)),
     PrivilegeNeed(purpose="see prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
-LEAVE_OUT_TAGGED: Final[Needs] = (
+SKIP_TAGGED_GTID_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="leave out a GTID with a tag", mysql=("TRANSACTION_GTID_TAG",)),
 )
-SOMETIMES: Final = LEAVE_OUT_TAGGED
+OPTIONAL_RECOVERY_PRIVILEGES: Final = SKIP_TAGGED_GTID_PRIVILEGES

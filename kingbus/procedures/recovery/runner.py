@@ -10,10 +10,10 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.api_types import BeginRecovery, LeftOut, RecoveryPlanData
 from kingbus.backoff import Backoff
-from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.progress import Progress
 from kingbus.procedures.recovery import (
     checks,
@@ -26,33 +26,38 @@ from kingbus.procedures.recovery import (
 )
 from kingbus.procedures.recovery.nodes import Nodes
 from kingbus.procedures.recovery.planning import (
-    PLAN_SECONDS_MAX,
-    Planner,
+    PLAN_REQUEST_SECONDS_MAX,
     RecoveryOptions,
-    backup_fields,
-    check_start,
-    given_up_in,
-    recorded_left_out,
-    uuid_of,
+    RecoveryPlanner,
+    abandoned_gtids_of_plan,
+    check_start_gtids,
+    plan_fields_for_backup,
+    recorded_skipped_gtids,
+    server_identity_of,
 )
-from kingbus.procedures.recovery.scope import Scope
-from kingbus.procedures.recovery.steps import Stage, Step
+from kingbus.procedures.recovery.scope import RecoveryScope
+from kingbus.procedures.recovery.steps import ReplicationStage, Step
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
-from kingbus.procedures.recovery.verification import Verification
-from kingbus.recovery.left_out import for_request, from_request, is_many, packed
-from kingbus.recovery.plan import lacking, text_of
+from kingbus.procedures.recovery.verification import RecoveryVerifier
+from kingbus.recovery.left_out import (
+    compress_gtid_text,
+    decode_gtids_from_request,
+    encode_gtids_for_request,
+    has_too_many_to_list,
+)
+from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.search.question import transactions
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-POLL_SECONDS: Final = 0.5
+PROGRESS_POLL_SECONDS: Final = 0.5
 STALL_REPORT_SECONDS: Final = 60.0
 """How long a server may apply nothing before that is reported as a large transaction or a
 problem.
 """
-STARTS_MAX: Final = 5
+REPLICATION_RESTARTS_MAX: Final = 5
 """How often replication is started again if it stops immediately."""
 
 
@@ -74,9 +79,9 @@ class Recovery:
         self._api = api
         self._target = target
         self._options = options
-        self.planner = Planner(api, target, options)
-        history = History(api, options.channel)
-        self.verification = Verification(history, target, options, self.planner, report)
+        self.planner = RecoveryPlanner(api, target, options)
+        history = RelayLogClient(api, options.channel)
+        self.verification = RecoveryVerifier(history, target, options, self.planner, report)
         self._report = report
         self._shown = shown
         self._settings: Mapping[str, int] = {}
@@ -120,32 +125,41 @@ class Recovery:
         """
         self._target.claim()
         has_tags = any(tag for _, tag, _, _ in self._options.left_out.runs())
-        self._target.require(rights.ALWAYS + (rights.LEAVE_OUT_TAGGED if has_tags else ()))
+        self._target.require(
+            rights.REQUIRED_RECOVERY_PRIVILEGES
+            + (rights.SKIP_TAGGED_GTID_PRIVILEGES if has_tags else ())
+        )
         status, named = self._target.status(), self._options.backup
         checks.check(status, names_backup=named is not None)
-        if checks.is_resumed(status):
+        if checks.has_interrupted_recovery(status):
             status = self._stop_interrupted_run(status)
-        own = checks.own_writes(status)
+        own = checks.locally_written_gtids(status)
         backup = start = status.executed.subtract(own)
         adopting = list[str]()
         if named is not None:
-            backup_plan = self.planner.plan(backup_fields(named))
+            backup_plan = self.planner.plan(plan_fields_for_backup(named))
             backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
-            checks.check_against(status, backup_plan, names_backup=True)
+            checks.check_server_against_sources(status, backup_plan, names_backup=True)
             checks.check_matches_backup(status, backup, end=end, claimed=named.claimed)
             self.verification.warn(*warnings.backup_warnings(named, backup_plan))
             adopting = checks.backup_gtid_statements(status, backup)
-            if not checks.is_resumed(status) and not lacking(backup, start):
+            if not checks.has_interrupted_recovery(status) and not find_missing_gtids(
+                backup, start
+            ):
                 self.verification.check_contains_backup(
                     status, named, backup, resets=bool(adopting)
                 )
             start = backup if adopting else start
         elif self._target.has_only_emptied(own, status):
             adopting = checks.reset_gtid_statements(status, start)
-        plan = self.planner.plan_from(status, start)
-        checks.check_against(status, plan, names_backup=named is not None or bool(adopting))
+        plan = self.planner.request_plan_from_gtids(status, start)
+        checks.check_server_against_sources(
+            status, plan, names_backup=named is not None or bool(adopting)
+        )
         channel = self._options.channel
-        check_start(self._api, self._target, status, start, channel, is_named=named is not None)
+        check_start_gtids(
+            self._api, self._target, status, start, channel, is_named=named is not None
+        )
         if not plan["complete"]:
             raise TargetError(
                 "the server lacks transactions that are in neither log nor archive: "
@@ -159,16 +173,16 @@ class Recovery:
         if scope is not None and scope.added:
             self._report(selection.added_tables_message(scope.added))
             self.planner.only = [*self.planner.only, *scope.added]
-            plan = self.planner.plan_from(status, start)
+            plan = self.planner.request_plan_from_gtids(status, start)
         if not self._options.accepts_dependent:
             warnings.check_dependents(plan)
         self.verification.check_migrations(plan, scope)
-        if lacking(start, GtidSet.parse(plan["end"])):
-            self._addresses(plan["addresses"])
-        self.verification.compare_start(status, plan, scope, start=start, backup=backup)
-        self._announce(plan)
-        self._note_scope(status, scope)
-        self._note_left_out(status, plan)
+        if find_missing_gtids(start, GtidSet.parse(plan["end"])):
+            self._resolve_relay_addresses(plan["addresses"])
+        self.verification.compare_rows_at_start(status, plan, scope, start=start, backup=backup)
+        self._report_plan_and_warnings(plan)
+        self._record_table_filter(status, scope)
+        self._record_skipped_gtids(status, plan)
         self._in_memory = status.in_memory
         if self.verification.open_emptied_tables(status, scope, start):
             adopting = checks.reset_gtid_statements(status, start)
@@ -178,26 +192,28 @@ class Recovery:
         self._settings = steps.changed_settings(self._target.dialect, status.settings)
         self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
         for stage in self._stages(plan, start):
-            self._follow(stage, plan)
+            self._replicate_to_stage_end(stage, plan)
             self._target.perform(steps.skip_statements(self._target.dialect, stage))
             if stage.passed and (replication := self._target.replication()) is not None:
                 # Delete the temporary users of finished stages now, because the relay allows only a
                 # few recovery users at a time.
-                self._remove(self._users - {replication.user})
-        self._finish(status, GtidSet.parse(plan["end"]))
+                self._delete_recovery_users(self._users - {replication.user})
+        self._detach_and_check_gtids(status, GtidSet.parse(plan["end"]))
         self.verification.check_result(plan, scope, start)
-        self._list_tables(scope)
+        self._record_recovered_tables(scope)
         return plan
 
-    def _announce(self, plan: RecoveryPlanData) -> None:
+    def _report_plan_and_warnings(self, plan: RecoveryPlanData) -> None:
         if "until" in self._options.end:
             self._report(f"the last transaction up to then was committed at {plan['time']}")
-        if given_up := given_up_in(plan):
-            names = plain(str(given_up), evidence.SET_CHARACTERS_MAX)
+        if given_up := abandoned_gtids_of_plan(plan):
+            names = escape_and_truncate(str(given_up), evidence.GTID_SET_CHARS_MAX)
             self._report(f"{names} is left out: the source that followed never applied it")
-        self.verification.warn(*warnings.end_warnings(plan), *warnings.of_left_out(plan))
+        self.verification.warn(
+            *warnings.recovery_target_warnings(plan), *warnings.skipped_transaction_warnings(plan)
+        )
 
-    def _list_tables(self, scope: Scope | None) -> None:
+    def _record_recovered_tables(self, scope: RecoveryScope | None) -> None:
         if scope is not None:
             self.unapplied = scope.unapplied
             texts = (text for text in self.planner.only if text not in scope.added)
@@ -208,7 +224,7 @@ class Recovery:
                 names.append(str(table))
             recovered = [table for table in tables if selection.has(scope.patterns, table)]
             self.wanted = renames.wanted(asked, scope.survey, recovered)
-            self.renamed = renames.at_source(scope.survey, recovered)
+            self.renamed = renames.current_names_at_source(scope.survey, recovered)
             self.cautions = renames.cautions(asked, scope.survey, self.wanted)
 
     def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
@@ -218,7 +234,7 @@ class Recovery:
         TargetError if this run cannot continue the earlier run.
         """
         assert status.replication is not None, "a run was interrupted"
-        checks.check_unwritten(status)
+        checks.check_no_local_writes(status)
         if error := status.replication.apply_error:
             self.verification.warnings.append(
                 "the data has whatever was changed by hand after an earlier run had stopped at "
@@ -227,43 +243,45 @@ class Recovery:
         plan = self.planner.plan({"backup_gtids": ""})
         # Also allow the transactions that were lost in a change of source, because the server's
         # backup may have contained them.
-        end = GtidSet.parse(plan["end"]).union(given_up_in(plan))
-        checks.check_end(status, end)
+        end = GtidSet.parse(plan["end"]).union(abandoned_gtids_of_plan(plan))
+        checks.check_not_past_end(status, end)
         known = {found["user"]: found for found in self._api.get_recoveries()}
         recovery = known.get(status.replication.user)
-        if recovery is not None or not checks.leaves_out(status.replication):
-            self.planner.earlier = from_request(recovery["without"] if recovery is not None else [])
-        checks.check_left_out(status, self.planner.earlier, self._options.left_out)
+        if recovery is not None or not checks.channel_skips_transactions(status.replication):
+            self.planner.earlier = decode_gtids_from_request(
+                recovery["without"] if recovery is not None else []
+            )
+        checks.check_earlier_skipped_gtids(status, self.planner.earlier, self._options.left_out)
         self._target.perform([self._target.dialect.stop])
         status = self._target.status()
-        checks.check_end(status, end)
+        checks.check_not_past_end(status, end)
         return status
 
     # -- the relay --------------------------------------------------------------------------
 
-    def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
+    def _record_table_filter(self, status: TargetStatus, scope: RecoveryScope | None) -> None:
         """Record at the relay that the server gets only some tables, which its GTID set will not
         show.
         """
         if scope is not None:
             self.verification.warn(*scope.warnings)
             body: LeftOut = {
-                "server_uuid": uuid_of(status),
+                "server_uuid": server_identity_of(status),
                 "gtid_set": "",
                 "only": list(self.planner.only),
-                "since": text_of(scope.since),
+                "since": format_gtid_set(scope.since),
             }
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
-    def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
+    def _record_skipped_gtids(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
         """Record the left-out transactions at the relay, so they stay out if this server becomes
         the source.
         """
-        if recorded_left_out(status, plan) == self.planner.left_out:
+        if recorded_skipped_gtids(status, plan) == self.planner.left_out:
             return
         body: LeftOut = {
-            "server_uuid": uuid_of(status),
-            "gtid_set": packed(str(self.planner.left_out)),
+            "server_uuid": server_identity_of(status),
+            "gtid_set": compress_gtid_text(str(self.planner.left_out)),
         }
         try:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
@@ -273,36 +291,43 @@ class Recovery:
                 "source, later recoveries need the same --without"
             )
 
-    def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Stage]:
+    def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[ReplicationStage]:
         """Yield the stretches of replication that lead to the recovery's target. MariaDB may need
         several, because it stops before each transaction to skip.
 
         The temporary relay user of each stretch is created only when it is needed.
         """
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
-        if not lacking(start, end):
+        if not find_missing_gtids(start, end):
             return
-        without = for_request(self._options.left_out)
+        without = encode_gtids_for_request(self._options.left_out)
         # For a few transactions, stop MariaDB before each one to skip it, which works with relay
         # nodes of any version. For many, ask the relay to send them as empty transactions, because
         # each stop takes a second.
-        empties = is_mariadb and is_many(self._options.left_out)
+        empties = is_mariadb and has_too_many_to_list(self._options.left_out)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
-            if lacking(start, before):
-                body: BeginRecovery = {"before": next(each_gtid(passed)), "without": without}
-                yield self._stage(body, before, given_up_in(plan), passed=passed)
+            if find_missing_gtids(start, before):
+                body: BeginRecovery = {
+                    "before": next(iter_gtid_strings(passed)),
+                    "without": without,
+                }
+                yield self._create_replication_stage(
+                    body, before, abandoned_gtids_of_plan(plan), passed=passed
+                )
             else:
                 # Create no relay user for this stage, because the transaction to skip is the
                 # server's next, so there is nothing to replicate first.
-                yield Stage(end=before, passed=passed)
+                yield ReplicationStage(end=before, passed=passed)
         left_out = GtidSet() if is_mariadb else self._options.left_out
         body = {**self._options.end, "without": without}
         if empties:
             body["empties"] = True
-        yield self._stage(body, end, given_up_in(plan), left_out=left_out)
+        yield self._create_replication_stage(
+            body, end, abandoned_gtids_of_plan(plan), left_out=left_out
+        )
 
-    def _stage(
+    def _create_replication_stage(
         self,
         body: BeginRecovery,
         end: GtidSet,
@@ -310,23 +335,23 @@ class Recovery:
         *,
         left_out: GtidSet | None = None,
         passed: GtidSet | None = None,
-    ) -> Stage:
+    ) -> ReplicationStage:
         if self.planner.only:
             body = {**body, "only": list(self.planner.only)}
         recovery = self._api.post_recoveries(
-            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+            body, channel=self._options.channel, seconds=PLAN_REQUEST_SECONDS_MAX
         )
         self._users.add(recovery["user"])
         seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
-        if lacking(seen, end) or lacking(end, seen):
+        if find_missing_gtids(seen, end) or find_missing_gtids(end, seen):
             raise TargetError(
                 "the end has changed, because the source has written more meanwhile",
                 hint="repeat the command",
             )
-        return Stage(
+        return ReplicationStage(
             user=recovery["user"],
             password=recovery["password"],
-            addresses=self._addresses(recovery["addresses"]),
+            addresses=self._resolve_relay_addresses(recovery["addresses"]),
             end=end,
             file=recovery["end"]["file"],
             position=recovery["end"]["position"],
@@ -337,7 +362,7 @@ class Recovery:
             in_memory=self._in_memory,
         )
 
-    def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
+    def _resolve_relay_addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
         """Return the addresses at which the server reaches the relay. Raises TargetError if there
         are none.
         """
@@ -350,7 +375,7 @@ class Recovery:
 
     # -- the server -------------------------------------------------------------------------
 
-    def _follow(self, stage: Stage, plan: RecoveryPlanData) -> None:
+    def _replicate_to_stage_end(self, stage: ReplicationStage, plan: RecoveryPlanData) -> None:
         """Make the restored server replicate, and wait until it has reached the stage's GTID set.
         Report progress, and switch to another relay node if necessary.
         """
@@ -363,31 +388,33 @@ class Recovery:
                 if step is Step.REACHED:
                     return
                 if replication is not None and replication.user == stage.user:
-                    self._shown(_progress(plan, replication, executed, self._options.left_out))
+                    self._shown(
+                        _compute_progress(plan, replication, executed, self._options.left_out)
+                    )
                     if seconds := standstill.seconds(executed):
                         why = replication.receive_error or replication.state
                         self._report(
                             f"nothing was applied for {seconds} s; the server's status: {why}"
                         )
-                    if steps.wants_tls(stage, replication):
+                    if steps.node_requires_tls(stage, replication):
                         self._tls, stage = True, replace(stage, tls=True)
                         step = Step.ATTACH
                     elif why := nodes.switch_if_unreachable(replication, now=time.monotonic()):
                         self._report(f"{why}; trying {nodes.present}")
                         step = Step.ATTACH
                 starts = 0 if step is Step.WAIT else starts + (step is Step.START)
-                if starts > STARTS_MAX:
+                if starts > REPLICATION_RESTARTS_MAX:
                     assert replication is not None, "it was started"
                     raise TargetError(f"the server does not replicate: {replication.receive_error}")
-                self._perform(step, stage, nodes.present, executed, replication)
+                self._perform_replication_step(step, stage, nodes.present, executed, replication)
             except TargetLostError as error:
                 self._target.wait_for_return(self._report, error)
-            time.sleep(POLL_SECONDS)
+            time.sleep(PROGRESS_POLL_SECONDS)
 
-    def _perform(
+    def _perform_replication_step(
         self,
         step: Step,
-        stage: Stage,
+        stage: ReplicationStage,
         node: Address,
         executed: GtidSet,
         replication: ReplicaStatus | None,
@@ -408,7 +435,7 @@ class Recovery:
                 )
             )
 
-    def _finish(self, status: TargetStatus, end: GtidSet) -> None:
+    def _detach_and_check_gtids(self, status: TargetStatus, end: GtidSet) -> None:
         """End the restored server's replication, and raise TargetError unless its GTID set equals
         the recovery's target `end`.
         """
@@ -416,14 +443,15 @@ class Recovery:
             own = {name: status.settings[name] for name in self._settings}
             self._target.perform(steps.detach_statements(self._target.dialect, own))
         executed = self._target.executed()
-        if lacking(executed, end) or lacking(end, executed):
+        if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
             raise TargetError(
-                f"the server has {plain(str(executed), 500)}, which is not the end you chose",
+                f"the server has {escape_and_truncate(str(executed), 500)}, "
+                "which is not the end you chose",
                 hint="restore it again, and prevent writes to it meanwhile",
             )
-        self._remove(self._users)
+        self._delete_recovery_users(self._users)
 
-    def _remove(self, users: set[str]) -> None:
+    def _delete_recovery_users(self, users: set[str]) -> None:
         try:
             for recovery in self._api.get_recoveries() if users else ():
                 if recovery["user"] in users:
@@ -454,10 +482,10 @@ class _StallDetector:
         return round(now - self._since)
 
 
-def _progress(
+def _compute_progress(
     plan: RecoveryPlanData, replication: ReplicaStatus, executed: GtidSet, left_out: GtidSet
 ) -> Progress:
-    left = lacking(executed, GtidSet.parse(plan["end"])).subtract(left_out).count()
+    left = find_missing_gtids(executed, GtidSet.parse(plan["end"])).subtract(left_out).count()
     return Progress(
         transactions=plan["transactions"],
         transactions_applied=max(0, plan["transactions"] - left),

@@ -10,33 +10,33 @@ from itertools import dropwhile, groupby
 from typing import Final
 
 from kingbus.api_types import RecoveryPlanData
-from kingbus.binlog.gtid import GtidSet, each_gtid
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.found import Found
-from kingbus.procedures.mistakes.lookups import Lookup, TouchedRow
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.found import FoundTransaction
+from kingbus.procedures.mistakes.lookups import RowLookup, TouchedRow
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.recovery.logged_rows import (
+    BinlogRowSampler,
     LoggedRow,
-    LoggedRows,
-    is_certain,
+    is_row_state_certain,
     lookup_values,
     with_comparable_key,
 )
 from kingbus.procedures.recovery.target import Target
-from kingbus.recovery.plan import lacking, one_transaction
-from kingbus.rows.exact_rows import Image
-from kingbus.search.question import FOUND_MAX, transactions
+from kingbus.recovery.plan import find_missing_gtids, parse_single_gtid
+from kingbus.rows.exact_rows import RowImage
+from kingbus.search.question import SEARCH_RESULTS_MAX, transactions
 from kingbus.statements.statement import Table
-from kingbus.texts import counted, plain
+from kingbus.texts import counted, escape_and_truncate
 
-TRANSACTIONS_MAX: Final = 500
-BYTES_MAX: Final = 1 << 20
+SAMPLED_TRANSACTIONS_MAX: Final = 500
+SAMPLED_BINLOG_BYTES_MAX: Final = 1 << 20
 """The number of binlog bytes that are read before, and again after, the server's GTID position in
 order to sample rows.
 """
 SCANNED_ROWS_MAX: Final = 50_000
 """The largest table, in rows, that is compared even though it has no unique key."""
-_EXAMINED_MAX: Final = 50
+_EXAMINED_ROWS_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +57,7 @@ class Sample:
     """Whether the rows show that the server's GTID set is wrong: the server lacks the last change
     in its set, or has a change from a later transaction.
     """
-    first_unapplied: Found | None = None
+    first_unapplied: FoundTransaction | None = None
     """The first transaction beyond the server's GTID set that the server has provably not applied,
     judging by a row with a unique key.
     """
@@ -70,20 +70,22 @@ class Sample:
         return f"{self.differ:,} of {self.rows:,} compared rows differ from the log: {self.example}"
 
 
-def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
+def _find_newest_transactions(
+    history: RelayLogClient, gtids: GtidSet
+) -> tuple[list[FoundTransaction], bool]:
     """Find the newest of these transactions in log order, and tell whether any lie in a gap of the
     log.
     """
     ends = GtidSet()
     for uuid, tag, first, last in gtids.runs():
-        ends.add(uuid, tag, max(first, last - TRANSACTIONS_MAX + 1), last)
-    if ends.count() >= FOUND_MAX:
+        ends.add(uuid, tag, max(first, last - SAMPLED_TRANSACTIONS_MAX + 1), last)
+    if ends.count() >= SEARCH_RESULTS_MAX:
         return [], False
-    found, has_gap = history.among(ends, limit=FOUND_MAX)
-    return found[-TRANSACTIONS_MAX:], has_gap
+    found, has_gap = history.among(ends, limit=SEARCH_RESULTS_MAX)
+    return found[-SAMPLED_TRANSACTIONS_MAX:], has_gap
 
 
-def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
+def _make_row_sampler(target: Target, wanted: Callable[[Table], bool]) -> BinlogRowSampler:
     """Create a binlog reader that samples row images of the `wanted` tables, for comparison with
     the restored server. Large tables without a unique key are omitted.
     """
@@ -91,13 +93,13 @@ def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
     def shape_of(table: Table) -> TableStructure | None:
         found = target.shape(table) if wanted(table) else None
         shape = None if found is None else with_comparable_key(found)
-        is_cheap = shape and (shape.key_index or target.has_at_most(table, SCANNED_ROWS_MAX))
+        is_cheap = shape and (shape.key_index or target.has_at_most_rows(table, SCANNED_ROWS_MAX))
         return shape if is_cheap else None
 
-    return LoggedRows(shape_of, is_mariadb=target.dialect.is_mariadb)
+    return BinlogRowSampler(shape_of, is_mariadb=target.dialect.is_mariadb)
 
 
-def _is_decisive(target: Target, row: LoggedRow) -> bool:
+def _row_proves_position(target: Target, row: LoggedRow) -> bool:
     """Tell whether the row's state is evidence for the position of the whole server.
 
     Non-transactional tables are not: a backup copies MyISAM tables at a different moment than the
@@ -106,7 +108,9 @@ def _is_decisive(target: Target, row: LoggedRow) -> bool:
     return row.shape.table not in target.without_transactions
 
 
-def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: GtidSet) -> GtidSet:
+def find_provably_unapplied(
+    history: RelayLogClient, target: Target, holes: GtidSet, upto: GtidSet
+) -> GtidSet:
     """Return the transactions from the gaps (`holes`) in a restored server's GTID set that the
     server has provably not applied.
 
@@ -114,17 +118,17 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
     transaction changed, and that the server has in its earlier state, to which the row never
     returned.
     """
-    found, has_gap = _last_of(history, upto)
-    found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))
+    found, has_gap = _find_newest_transactions(history, upto)
+    found = list(dropwhile(lambda hit: not holes.contains(parse_single_gtid(hit["gtid"])), found))
     if has_gap or len(_newest_within_limit(found)) < len(found):
         return GtidSet()
-    logged = _logged_rows(target, lambda _: True)
+    logged = _make_row_sampler(target, lambda _: True)
     logged.is_later = True
     history.read(found, logged)
     shown = GtidSet()
-    for row in filter(logged.is_followed, filter(is_certain, logged)):
+    for row in filter(logged.is_followed, filter(is_row_state_certain, logged)):
         changes = transactions(",".join(row.changed_by))
-        if row.shape.key_index and _is_decisive(target, row) and holes.contains(changes):
+        if row.shape.key_index and _row_proves_position(target, row) and holes.contains(changes):
             if shown.contains(changes) or _matches_other_position(target, row):
                 continue
             if all(_server_has_images(target, [(row, row.image)])):
@@ -133,7 +137,7 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
 
 
 def compare(
-    history: History,
+    history: RelayLogClient,
     target: Target,
     plan: RecoveryPlanData,
     at: GtidSet,
@@ -142,37 +146,39 @@ def compare(
     """Compare the `wanted` tables of a server with the log at the GTID set `at`. Changes
     nothing.
     """
-    logged = _logged_rows(target, wanted)
+    logged = _make_row_sampler(target, wanted)
     for left_out in plan.get("left_out_at", {}).values():
-        logged.unsure.update(each_gtid(GtidSet.parse(left_out)))
+        logged.unsure.update(iter_gtid_strings(GtidSet.parse(left_out)))
     end = GtidSet.parse(plan["end"])
     received = history.received().subtract(GtidSet.parse(plan.get("given_up", "")))
-    ahead = lacking(at, received)
-    earlier, has_gap = _last_of(history, received.subtract(ahead))
+    ahead = find_missing_gtids(at, received)
+    earlier, has_gap = _find_newest_transactions(history, received.subtract(ahead))
     history.read([] if has_gap else _newest_within_limit(earlier), logged)
-    later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
+    later, has_gap = history.among(ahead, limit=SAMPLED_TRANSACTIONS_MAX)
     # If the stored binlog has a gap, use only the transactions up to the recovery's target, because
     # a complete plan has no gap before its target.
     if has_gap:
-        later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
+        later = [
+            hit for hit in later if not find_missing_gtids(end, parse_single_gtid(hit["gtid"]))
+        ]
     logged.is_later, logged.unsure = True, set()
     history.read(_oldest_within_limit(later), logged)
     return _evaluate_sample(target, logged, end, later)
 
 
-def _newest_within_limit(found: Sequence[Found]) -> Sequence[Found]:
+def _newest_within_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTransaction]:
     size = 0
     for at in reversed(range(len(found))):
         size += found[at]["size"]
-        if size > BYTES_MAX:
+        if size > SAMPLED_BINLOG_BYTES_MAX:
             return found[at + 1 :]
     return found
 
 
-def _oldest_within_limit(found: Sequence[Found]) -> list[Found]:
+def _oldest_within_limit(found: Sequence[FoundTransaction]) -> list[FoundTransaction]:
     """Limit these transactions to their first BYTES_MAX bytes, which are enough for a sample."""
-    parts: list[Found] = []
-    room = BYTES_MAX
+    parts: list[FoundTransaction] = []
+    room = SAMPLED_BINLOG_BYTES_MAX
     for hit in found:
         if room > 0:
             parts.append({**hit, "size": min(hit["size"], room)})
@@ -181,21 +187,24 @@ def _oldest_within_limit(found: Sequence[Found]) -> list[Found]:
 
 
 def _evaluate_sample(
-    target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Found]
+    target: Target, logged: BinlogRowSampler, end: GtidSet, later: Sequence[FoundTransaction]
 ) -> Sample:
-    rows = list(filter(is_certain, logged))
+    rows = list(filter(is_row_state_certain, logged))
     answers = _server_has_images(target, [(row, row.image) for row in rows])
     wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
-    keyed = (row for row in logged if row.shape.key_index and _is_decisive(target, row))
+    keyed = (row for row in logged if row.shape.key_index and _row_proves_position(target, row))
     newest = max((row for row in keyed if row.order), key=lambda row: row.order, default=None)
     telling = [
         row
         for row in wrong
-        if _is_decisive(target, row)
-        and (row is newest or (row.is_later and not lacking(end, one_transaction(row.gtid))))
+        if _row_proves_position(target, row)
+        and (
+            row is newest
+            or (row.is_later and not find_missing_gtids(end, parse_single_gtid(row.gtid)))
+        )
     ]
     moved = next(
-        (row for row in telling[-_EXAMINED_MAX:] if _matches_other_position(target, row)), None
+        (row for row in telling[-_EXAMINED_ROWS_MAX:] if _matches_other_position(target, row)), None
     )
     unapplied = {row.gtid for row in rows if row.is_later and row.shape.key_index}
     return Sample(
@@ -213,10 +222,12 @@ def _evaluate_sample(
     )
 
 
-def _server_has_images(target: Target, images: Sequence[tuple[LoggedRow, Image]]) -> Iterator[bool]:
+def _server_has_images(
+    target: Target, images: Sequence[tuple[LoggedRow, RowImage]]
+) -> Iterator[bool]:
     """Tell for each row whether the server has this image of it, or no row for an empty image."""
     for shape, group in groupby(images, lambda each: each[0].shape):
-        lookup = Lookup(
+        lookup = RowLookup(
             target.query_with_long_timeout, shape if shape.key_index else replace(shape, key=())
         )
         rows = [(TouchedRow(lookup_values(row, image), [], 1), bool(image)) for row, image in group]
@@ -234,4 +245,7 @@ def _describe_difference(row: LoggedRow, *, is_moved: bool) -> str:
         how = f"{how} {row.gtid}"
     else:
         how = f"is not as {row.gtid} {'found' if row.is_later else 'left'} it"
-    return f"the row {plain(', '.join(row.key), 100)} of {plain(str(row.shape.table))} {how}"
+    return (
+        f"the row {escape_and_truncate(', '.join(row.key), 100)} of "
+        f"{escape_and_truncate(str(row.shape.table))} {how}"
+    )

@@ -9,15 +9,15 @@ from kingbus.api_types import OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, selection
-from kingbus.procedures.recovery.checks import own_writes
+from kingbus.procedures.recovery.checks import locally_written_gtids
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.plan import text_of
-from kingbus.texts import shell_word
+from kingbus.recovery.plan import format_gtid_set
+from kingbus.texts import quote_shell_word
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scope:
+class RecoveryScope:
     """The table filter of a recovery: after the GTID set `since`, the server gets only
     `patterns`.
     """
@@ -32,7 +32,7 @@ class Scope:
     warnings: list[str] = field(default_factory=list)
 
 
-def checked_scope(
+def determine_recovery_scope(
     only: Sequence[str],
     plan: RecoveryPlanData,
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
@@ -41,29 +41,33 @@ def checked_scope(
     target: Target | None,
     server_uuid: str,
     channel: str,
-    leaving_out: str = selection.ADD_WITHOUT,
+    leaving_out: str = selection.ADD_WITHOUT_HINT,
     may_add: bool = True,
-) -> Scope | None:
+) -> RecoveryScope | None:
     """Work out which tables a recovery applies; None for all tables.
 
     Changes nothing. Raises TargetError if they cannot be recovered.
     """
     start = GtidSet.parse(plan["from"])
     reseeded = f"kingbus source reseeded {server_uuid}"
-    reseeded += f" --channel {shell_word(channel)}" if channel else ""
+    reseeded += f" --channel {quote_shell_word(channel)}" if channel else ""
     record = plan.get("filtered_at", {}).get(server_uuid)
-    added = selection.added_earlier(record, only, start) if may_add else []
-    since = selection.filtered_since(record, [*only, *added], start, reseeded=reseeded)
+    added = selection.patterns_added_earlier(record, only, start) if may_add else []
+    since = selection.filter_start_gtids(record, [*only, *added], start, reseeded=reseeded)
     if not only:
         return None
 
     def surveyed() -> OnlyData:
         # Scan the binlog from where the first run of this recovery began, so that a repeated run
         # ends with the same warnings.
-        fields: PlanRecovery = {"backup_gtids": text_of(since), "only": [*only, *added]}
-        return selection.survey_of(plan_with({**fields, "search": True}))
+        fields: PlanRecovery = {"backup_gtids": format_gtid_set(since), "only": [*only, *added]}
+        return selection.table_filter_survey_of(plan_with({**fields, "search": True}))
 
-    survey = selection.survey_of(plan) if since == start and plan.get("only") else surveyed()
+    survey = (
+        selection.table_filter_survey_of(plan)
+        if since == start and plan.get("only")
+        else surveyed()
+    )
     patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
     tables = target.tables_and_sequences() if target is not None else None
     keys = target.foreign_keys() if target is not None else []
@@ -77,7 +81,7 @@ def checked_scope(
         and (
             new := renames.needed(patterns, survey, tables)
             or selection.needed(patterns, keys, tables or ())
-            or selection.later_parents(patterns, survey, tables or ())
+            or selection.find_future_parent_tables(patterns, survey, tables or ())
         )
     ):
         added = [*added, *new]
@@ -85,13 +89,15 @@ def checked_scope(
         patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
     if target is not None and tables is not None:
         if is_first:
-            later = renames.given_later(survey) if may_add else []
+            later = renames.names_given_after_end(survey) if may_add else []
             selection.check_patterns(patterns, survey, tables, later)
-            renames.check_schemas(added, survey, target.schemas())
-        selection.check_keys(patterns, keys, selection.needed(patterns, keys, tables))
+            renames.check_rename_schemas_exist(added, survey, target.schemas())
+        selection.check_crossing_foreign_keys(
+            patterns, keys, selection.needed(patterns, keys, tables)
+        )
     again = "" if is_first else selection.restore_again_hint(reseeded)
     renames.check(patterns, survey, left_out, again=again)
-    selection.check_transactions(survey, start, left_out, only=only, leaving_out=leaving_out)
+    selection.check_all_filterable(survey, start, left_out, only=only, leaving_out=leaving_out)
     warnings = list(selection.warnings(survey, start, left_out))
     if survey.get("checksum_tables"):
         triggered = target.indirect() if target is not None else set()
@@ -102,10 +108,10 @@ def checked_scope(
             "its names, or upgrade every member"
         )
     if is_first and tables is not None:
-        warnings += selection.of_unmatched_exclusions(patterns, tables)
+        warnings += selection.warn_of_unused_exclusions(patterns, tables)
     if target is None:
         warnings.append("without --target, the patterns and the foreign keys are not checked")
-    return Scope(
+    return RecoveryScope(
         patterns=patterns,
         since=since,
         survey=survey,
@@ -115,7 +121,7 @@ def checked_scope(
     )
 
 
-def check_for_attaching(
+def check_scope_for_manual_attach(
     only: Sequence[str],
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
     *,
@@ -124,24 +130,24 @@ def check_for_attaching(
     server_uuid: str,
     channel: str,
 ) -> list[str]:
-    """Run the checks of `checked_scope` for a server that is attached by hand, and return the
-    warnings.
+    """Run the checks of `determine_recovery_scope` for a server that is attached by hand, and
+    return the warnings.
 
     No backup is named, because the server will request whatever its own GTID set lacks.
     """
-    start = status.executed.subtract(own_writes(status))
+    start = status.executed.subtract(locally_written_gtids(status))
     if status.tables and not start:
         raise TargetError(
             "the server has tables, but no GTID set for their content",
             hint="set it to that of the backup, or use kingbus recover run with --backup",
         )
-    plan = plan_with({"backup_gtids": text_of(start), "only": list(only)})
+    plan = plan_with({"backup_gtids": format_gtid_set(start), "only": list(only)})
     if not plan["complete"]:
         raise TargetError(
             "the server lacks transactions that are in neither log nor archive",
             hint="restore a later backup",
         )
-    scope = checked_scope(
+    scope = determine_recovery_scope(
         only,
         plan,
         plan_with,

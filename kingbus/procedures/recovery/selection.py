@@ -9,31 +9,36 @@ from typing import Final
 
 from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.filtering.refusals import reason_for, refusal_in
-from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, pattern_for
-from kingbus.procedures.mistakes.shapes import in_sql
-from kingbus.procedures.recovery.evidence import NAMED_MAX, some
+from kingbus.filtering.refusals import parse_filter_refusal, reword_for_option
+from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns, exact_table_pattern
+from kingbus.procedures.mistakes.shapes import quote_table_name
+from kingbus.procedures.recovery.evidence import NAMES_IN_MESSAGE_MAX, some
 from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
-from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
+from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, find_missing_gtids, parse_single_gtid
+from kingbus.servers.foreign_keys import HIDDEN_FOREIGN_KEY_RULE, ForeignKey
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
-from kingbus.texts import and_more, plain, shell_word, sql_name
+from kingbus.texts import (
+    and_more_suffix,
+    escape_and_truncate,
+    quote_shell_word,
+    quote_sql_identifier,
+)
 
 RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it without --only"
-_ABSENT: Final = frozenset((1049, 1146))
+_MISSING_TABLE_ERROR_CODES: Final = frozenset((1049, 1146))
 """MySQL's error codes for an unknown schema and an unknown table."""
-ADD_WITHOUT: Final = "add --without"
+ADD_WITHOUT_HINT: Final = "add --without"
 """The words in a hint that tell the operator how to leave out a transaction."""
 
 
-def option(only: Sequence[str]) -> str:
+def format_only_option(only: Sequence[str]) -> str:
     """Format the `--only` option for these patterns as it is typed in a shell."""
     text = ",".join(only)
-    return f"--only {shell_word(text, keeps_backticks=True)}"
+    return f"--only {quote_shell_word(text, keeps_backticks=True)}"
 
 
-def survey_of(plan: RecoveryPlanData) -> OnlyData:
+def table_filter_survey_of(plan: RecoveryPlanData) -> OnlyData:
     """Return the part of a recovery plan that reports how the table filter `--only` affects the
     transactions to apply.
 
@@ -45,7 +50,7 @@ def survey_of(plan: RecoveryPlanData) -> OnlyData:
     return found
 
 
-def added_earlier(
+def patterns_added_earlier(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet
 ) -> list[str]:
     """Return the table patterns that an earlier run of the recovery added to the operator's
@@ -53,7 +58,7 @@ def added_earlier(
     """
     if record is None or not only or not set(only) <= set(record["only"]):
         return []
-    has_applied = lacking(GtidSet.parse(record["since"]), start)
+    has_applied = find_missing_gtids(GtidSet.parse(record["since"]), start)
     others = [text for text in record["only"] if text not in only]
     # A run never adds an exclusion itself, so a missing exclusion means that the operator now asks
     # for more tables.
@@ -65,7 +70,7 @@ def added_tables_message(added: Sequence[str]) -> str:
     return f"renames or foreign keys tie the tables to {some(added)}, so these are recovered too"
 
 
-def filtered_since(
+def filter_start_gtids(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet, *, reseeded: str
 ) -> GtidSet:
     """Return the GTID set after which the server gets only the tables of `only`.
@@ -79,15 +84,18 @@ def filtered_since(
     if only and record["only"]:
         # Accept any table filter if the earlier run applied nothing, or if the server was restored
         # again.
-        if not lacking(since, start):
+        if not find_missing_gtids(since, start):
             return start
         if set(only) == set(record["only"]):
             return since
     again = restore_again_hint(reseeded)
     raise TargetError(
-        f"the server has got only {plain(','.join(record['only']), 500) or 'some tables'}, "
+        "the server has got only "
+        f"{escape_and_truncate(','.join(record['only']), 500) or 'some tables'}, "
         "although it counts the changes of all others as executed",
-        hint=f"go on with {option(record['only'])}, or {again}" if record["only"] else again,
+        hint=f"go on with {format_only_option(record['only'])}, or {again}"
+        if record["only"]
+        else again,
     )
 
 
@@ -95,13 +103,13 @@ def restore_again_hint(reseeded: str) -> str:
     return f"restore the backup again; once that is done: {reseeded}"
 
 
-def check_transactions(
+def check_all_filterable(
     survey: OnlyData,
     start: GtidSet,
     left_out: GtidSet,
     *,
     only: Sequence[str] = (),
-    leaving_out: str = ADD_WITHOUT,
+    leaving_out: str = ADD_WITHOUT_HINT,
 ) -> None:
     """Raise TargetError if the recovery would reach a transaction that the table filter (`--only`)
     cannot filter, and that the operator has not chosen to skip.
@@ -109,33 +117,40 @@ def check_transactions(
     ahead = [
         transaction
         for transaction in survey["unfilterable"]
-        if lacking(start, gtid := one_transaction(transaction["gtid"]))
+        if find_missing_gtids(start, gtid := parse_single_gtid(transaction["gtid"]))
         and (transaction["is_lasting"] or not left_out.contains(gtid))
     ]
     # The relay stops listing unfilterable transactions at this limit, so more of them may follow.
-    if not ahead and len(survey["unfilterable"]) > LEFT_OUT_MAX:
+    if not ahead and len(survey["unfilterable"]) > SKIPPED_INDIVIDUALLY_MAX:
         raise TargetError(
-            f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
+            f"more than {SKIPPED_INDIVIDUALLY_MAX} transactions "
+            "cannot be filtered, so it is unknown whether "
             "later ones can",
             hint=RECOVER_ALL_HINT,
         )
     if not ahead:
         return
     first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
-    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
+    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= SKIPPED_INDIVIDUALLY_MAX
     # Suggest skipping only the transactions that share the reason shown in the message, so that the
     # operator skips none for an unknown reason.
-    skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
+    skipped = _group_gtids_by_reason(ahead)[first["reason"]] if may_skip else []
     otherwise = RECOVER_ALL_HINT
     if parents := sorted(survey.get("parents", ())):
-        wider = TablePatterns.of(only, survey["ignores_case"]).widened(parents) if only else parents
-        otherwise = f"restore a backup that has {some(parents)}, and use {option(wider)}"
+        wider = (
+            TablePatterns.of(only, survey["ignores_case"]).patterns_extended_by(parents)
+            if only
+            else parents
+        )
+        otherwise = (
+            f"restore a backup that has {some(parents)}, and use {format_only_option(wider)}"
+        )
     raise _unfilterable_error(
         first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
     )
 
 
-def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]:
+def _group_gtids_by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for transaction in transactions:
         found.setdefault(transaction["reason"], []).append(transaction["gtid"])
@@ -148,26 +163,26 @@ def _unfilterable_error(
     skipped: Sequence[str],
     *,
     otherwise: str,
-    leaving_out: str = ADD_WITHOUT,
+    leaving_out: str = ADD_WITHOUT_HINT,
 ) -> TargetError:
     hint = otherwise
     if names := ",".join(skipped):
         hint = f"look at it: kingbus binlog find --gtid {names}. "
         hint += f"If your tables can do without it, {leaving_out} {names}. Otherwise {otherwise}"
-    more = and_more(len(skipped) - 1)
-    why = reason_for("--only", reason)
+    more = and_more_suffix(len(skipped) - 1)
+    why = reword_for_option("--only", reason)
     return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
 
 
-def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
+def check_replication_errors(replication: ReplicaStatus, *, is_filtered: bool) -> None:
     """Raise TargetError if replication has stopped because of the table filter or a missing
     table.
     """
-    if refusal := refusal_in(replication.receive_error.text):
+    if refusal := parse_filter_refusal(replication.receive_error.text):
         skipped = [refusal.transaction] if refusal.may_skip else []
         otherwise = f"on a new server, {RECOVER_ALL_HINT}"
         raise _unfilterable_error(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
-    if replication.apply_error.number in _ABSENT:
+    if replication.apply_error.number in _MISSING_TABLE_ERROR_CODES:
         name = "restore it again and name just those in" if is_filtered else "name them:"
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",
@@ -191,8 +206,8 @@ def check_patterns(
         error = patterns.case_error(table.schema, table.name)
         # Raise the error about wrong letter case only if a pattern selects the table, which means
         # that the wrong case is in an exclusion.
-        if error and patterns.pattern_of(table.schema, table.name):
-            raise TargetError(reason_for("--only", error))
+        if error and patterns.most_specific_pattern(table.schema, table.name):
+            raise TargetError(reword_for_option("--only", error))
     absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
         raise TargetError(
@@ -214,18 +229,20 @@ def needed(
     listed tables are needed. An excluded table is never added, and counts as missing from the
     server.
     """
-    tables = {table for table in tables if not patterns.cannot_add(table.schema, table.name)}
+    tables = {
+        table for table in tables if not patterns.is_blocked_by_exclusion(table.schema, table.name)
+    }
     upwards = [(key.child, key.parent) for key in keys]
     found = _reachable_tables(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
     if not found.issubset(tables):
         cascades = [(key.child, key.parent) for key in keys if key.may_change_rows]
         found = _reachable_tables(patterns, cascades).intersection(tables)
-    if len(found) + len(patterns.texts) > PATTERNS_MAX:
+    if len(found) + len(patterns.texts) > TABLE_PATTERNS_MAX:
         return []
-    return sorted(pattern_for(table.schema, table.name) for table in found)
+    return sorted(exact_table_pattern(table.schema, table.name) for table in found)
 
 
-def later_parents(
+def find_future_parent_tables(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]
 ) -> list[str]:
     """Return patterns for the tables to which the listed tables gain foreign keys during the
@@ -238,10 +255,10 @@ def later_parents(
         parent = TablePatterns.of([text], patterns.ignore_case)
         if is_excluded(patterns, text):
             continue
-        has_schema = any(parent.has_any_of(schema) for schema, _ in names)
+        has_schema = any(parent.may_match_in_database(schema) for schema, _ in names)
         if not parent.unmatched(names) or (is_created and has_schema):
             found.append(text)
-    return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+    return found if len(found) + len(patterns.texts) <= TABLE_PATTERNS_MAX else []
 
 
 def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
@@ -253,7 +270,7 @@ def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Tabl
     return found
 
 
-def check_keys(
+def check_crossing_foreign_keys(
     patterns: TablePatterns, keys: Collection[ForeignKey], more: Sequence[str] = ()
 ) -> None:
     """Raise TargetError if a foreign key connects a listed table with an unlisted table.
@@ -262,22 +279,23 @@ def check_keys(
     """
     crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
     if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
-        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN]:
+        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN_FOREIGN_KEY_RULE]:
             raise TargetError(
                 f"this account cannot see whether foreign keys of {some(hidden)} cascade",
                 hint="use an account with all privileges",
             )
-        parents = sorted({pattern_for(key.parent.schema, key.parent.name) for key in blind})
-        everything = patterns.widened(sorted({*parents, *more}))
+        parents = sorted({exact_table_pattern(key.parent.schema, key.parent.name) for key in blind})
+        everything = patterns.patterns_extended_by(sorted({*parents, *more}))
         raise TargetError(
             f"changes of {some(parents)} cascade to "
             f"{some(sorted({str(key.child) for key in blind}))}, and the log does not have the "
             "rows that a cascade changes",
-            hint=f"with a backup that has both, use {option(everything)}",
+            hint=f"with a backup that has both, use {format_only_option(everything)}",
         )
     if crossing:
         drops = "; ".join(
-            f"ALTER TABLE {in_sql(key.child)} DROP FOREIGN KEY {sql_name(key.name)}"
+            f"ALTER TABLE {quote_table_name(key.child)} DROP "
+            f"FOREIGN KEY {quote_sql_identifier(key.name)}"
             for key in crossing
         )
         hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
@@ -299,10 +317,13 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
     """Build the ALTER TABLE that adds this foreign key, which must have no action that changes
     rows.
     """
-    own, other = (", ".join(map(sql_name, names)) for names in (key.columns, key.referenced))
+    own, other = (
+        ", ".join(map(quote_sql_identifier, names)) for names in (key.columns, key.referenced)
+    )
     return (
-        f"ALTER TABLE {in_sql(key.child)} ADD CONSTRAINT {sql_name(key.name)} "
-        f"FOREIGN KEY ({own}) REFERENCES {in_sql(key.parent)} ({other})"
+        f"ALTER TABLE {quote_table_name(key.child)} ADD "
+        f"CONSTRAINT {quote_sql_identifier(key.name)} "
+        f"FOREIGN KEY ({own}) REFERENCES {quote_table_name(key.parent)} ({other})"
     )
 
 
@@ -311,20 +332,24 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
     may make the recovered tables differ from the source's.
     """
     if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
-        rest = ". For all of them: kingbus recover plan --json" if len(changed) > NAMED_MAX else ""
+        rest = (
+            ". For all of them: kingbus recover plan --json"
+            if len(changed) > NAMES_IN_MESSAGE_MAX
+            else ""
+        )
         yield (
             f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
         )
     skipped = [
         transaction
         for transaction in survey["unfilterable"]
-        if left_out.contains(gtid := one_transaction(transaction["gtid"]))
-        or not lacking(start, gtid)
+        if left_out.contains(gtid := parse_single_gtid(transaction["gtid"]))
+        or not find_missing_gtids(start, gtid)
     ]
-    for reason, gtids in _by_reason(skipped).items():
+    for reason, gtids in _group_gtids_by_reason(skipped).items():
         yield (
             f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
-            f"these tables: {reason_for('--only', reason)}"
+            f"these tables: {reword_for_option('--only', reason)}"
         )
 
 
@@ -338,16 +363,19 @@ def check_checksum_tables(
     """
     for name, gtid in survey["checksum_tables"].items():
         if name in map(str, triggered):
-            reason = f"it is logged as a statement, and fires a trigger on {plain(name)}"
+            reason = (
+                f"it is logged as a statement, and fires a trigger on {escape_and_truncate(name)}"
+            )
             raise _unfilterable_error(gtid, reason, (), otherwise=RECOVER_ALL_HINT)
         if name not in map(str, tables):
             yield (
                 f"pt-table-checksum's statements such as {gtid} are left out. Check at the source "
-                f"with SHOW TRIGGERS that no trigger on {plain(name)} writes to these tables"
+                "with SHOW TRIGGERS that no trigger on "
+                f"{escape_and_truncate(name)} writes to these tables"
             )
 
 
-def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
+def warn_of_unused_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
     """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
     names = [(table.schema, table.name) for table in tables]
     if unmatched := patterns.unmatched_exclusions(names):
@@ -362,7 +390,7 @@ def is_excluded(patterns: TablePatterns, name: str) -> bool:
     name would have no effect.
     """
     ((schema, table),) = TablePatterns.of([name]).names
-    return patterns.cannot_add(schema, table or "")
+    return patterns.is_blocked_by_exclusion(schema, table or "")
 
 
 def has(patterns: TablePatterns, table: Table) -> bool:

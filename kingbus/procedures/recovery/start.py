@@ -7,22 +7,27 @@ from typing import Final
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.recovery.checks import knows_its_set, reset_gtid_statements
-from kingbus.procedures.recovery.evidence import SET_CHARACTERS_MAX
-from kingbus.procedures.recovery.samples import Sample, shown_unapplied
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.recovery.checks import has_current_gtid_table, reset_gtid_statements
+from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX
+from kingbus.procedures.recovery.samples import Sample, find_provably_unapplied
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.plan import flavor_of, lacking, one_transaction, text_of
+from kingbus.recovery.plan import (
+    find_missing_gtids,
+    format_gtid_set,
+    gtid_set_flavor,
+    parse_single_gtid,
+)
 from kingbus.servers.dialect import quoted
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_SERVERS_AT_ONCE: Final = 80
+_UUIDS_PER_SEARCH: Final = 80
 """The number of server UUIDs whose last GTIDs fit into one search."""
 
 
-def holes_in(
-    start: GtidSet, history: History, plan_after: Callable[[str], RecoveryPlanData]
+def find_gtid_gaps(
+    start: GtidSet, history: RelayLogClient, plan_after: Callable[[str], RecoveryPlanData]
 ) -> tuple[GtidSet, str]:
     """Return the transactions that a GTID set lacks before its newest transaction, and that GTID.
 
@@ -30,25 +35,25 @@ def holes_in(
     transactions in blocks.
     """
     holes, newest, upto = GtidSet(), "", GtidSet()
-    if flavor_of(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
+    if gtid_set_flavor(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
         return holes, newest
     lasts = list({(uuid, tag): last for uuid, tag, _, last in start.runs()}.items())
-    for at in range(0, len(lasts), _SERVERS_AT_ONCE):
+    for at in range(0, len(lasts), _UUIDS_PER_SEARCH):
         ends = GtidSet()
-        for (uuid, tag), last in lasts[at : at + _SERVERS_AT_ONCE]:
+        for (uuid, tag), last in lasts[at : at + _UUIDS_PER_SEARCH]:
             ends.add(uuid, tag, last, last)
-        found, _ = history.among(ends, limit=_SERVERS_AT_ONCE)
-        if found and not upto.contains(one_transaction(found[-1]["gtid"])):
+        found, _ = history.among(ends, limit=_UUIDS_PER_SEARCH)
+        if found and not upto.contains(parse_single_gtid(found[-1]["gtid"])):
             newest = found[-1]["gtid"]
             upto = GtidSet.parse(plan_after(newest)["end"])
-    return lacking(start, upto), newest
+    return find_missing_gtids(start, upto), newest
 
 
-def check_holes(
+def check_gtid_gaps_unapplied(
     target: Target,
     status: TargetStatus,
     start: GtidSet,
-    history: History,
+    history: RelayLogClient,
     plan_after: Callable[[str], RecoveryPlanData],
     *,
     is_named: bool,
@@ -59,14 +64,14 @@ def check_holes(
     other transactions look like gaps that a parallel replica has not applied yet. A set that the
     operator names proves nothing, because it may have been read from this same server.
     """
-    holes, newest = holes_in(start, history, plan_after)
+    holes, newest = find_gtid_gaps(start, history, plan_after)
     if not holes:
         return
-    unknown = holes.subtract(shown_unapplied(history, target, holes, start.union(holes)))
+    unknown = holes.subtract(find_provably_unapplied(history, target, holes, start.union(holes)))
     if not unknown:
         return
     statements = reset_gtid_statements(status, start.union(unknown))
-    if knows_its_set(status) and status.executed.contains(start):
+    if has_current_gtid_table(status) and status.executed.contains(start):
         statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
 
     def repeat(closed: GtidSet) -> str:
@@ -75,7 +80,7 @@ def check_holes(
 
     raise TargetError(
         f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether "
-        f"their changes are in its data: {plain(str(unknown), SET_CHARACTERS_MAX)}",
+        f"their changes are in its data: {escape_and_truncate(str(unknown), GTID_SET_CHARS_MAX)}",
         hint="a copy of a source's files without its binary logs has them; then, on the server: "
         f"{'; '.join(statements)}; and {repeat(unknown)}. Only if it is of a replica that had not "
         "applied them yet: run the statements that `kingbus recover plan "
@@ -83,7 +88,9 @@ def check_holes(
     )
 
 
-def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet) -> None:
+def check_sample_matches_gtids(
+    sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet
+) -> None:
     """Raise TargetError if the rows sampled from the restored server belong to another binlog
     position than its GTID set `start`.
 
@@ -95,13 +102,14 @@ def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: G
         "name the backup that it holds: --backup PATH or --backup-gtids SET. If that is this one, "
         "it is not of one moment, like a dump that took no snapshot: restore another backup"
     )
-    if lacking(backup, start):
+    if find_missing_gtids(backup, start):
         statements = "; ".join(reset_gtid_statements(status, backup))
         hint = (
             f"if the backup was loaded again, on the server: {statements}; and repeat the command"
         )
     raise TargetError(
-        f"the server's rows are not those of {plain(text_of(start), SET_CHARACTERS_MAX)}. "
+        "the server's rows are not those of "
+        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. "
         f"{sample.difference}",
         hint=hint,
     )

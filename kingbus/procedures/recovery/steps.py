@@ -12,28 +12,28 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.api_types import PlannedFileData
-from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.shapes import in_sql
-from kingbus.procedures.recovery.selection import check_replication
+from kingbus.procedures.mistakes.shapes import quote_table_name
+from kingbus.procedures.recovery.selection import check_replication_errors
 from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.plan import flavor_of, lacking, text_of
+from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-WORKERS: Final = 16
+REPLICA_WORKERS_MIN: Final = 16
 """The minimum number of parallel replication workers during a recovery. It exceeds the usual number
 of processors because the workers wait for the disk together when they commit.
 """
-SILENCE_SECONDS_MAX: Final = 20
+REPLICA_NET_TIMEOUT_SECONDS_MAX: Final = 20
 """The server's network timeout during a recovery, after which it leaves a silent node. The server
 requests a heartbeat after half of this time.
 """
-_NAMED_MAX: Final = 500
-_NO_SUCH_ROW: Final = 1032
+_MESSAGE_DETAIL_CHARS_MAX: Final = 500
+_ROW_NOT_FOUND_ERROR_CODE: Final = 1032
 
 
 class Step(Enum):
@@ -44,7 +44,7 @@ class Step(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stage:
+class ReplicationStage:
     """One stretch of replication up to `end`, with a relay user that sees nothing later on any
     node.
 
@@ -69,38 +69,48 @@ class Stage:
     """
 
 
-def next_step(stage: Stage, replication: ReplicaStatus | None, executed: GtidSet) -> Step:
+def next_step(
+    stage: ReplicationStage, replication: ReplicaStatus | None, executed: GtidSet
+) -> Step:
     """Decide whether the restored server must be attached to the relay, be started, be waited for,
     or has reached its target.
 
     `executed` must have been read after `replication`. Raises TargetError if the server cannot
     continue.
     """
-    if extra := lacking(stage.end.union(stage.passed), executed):
+    if extra := find_missing_gtids(stage.end.union(stage.passed), executed):
         raise TargetError(
-            f"the server has transactions that are not before the end: {_short(extra)}",
+            "the server has transactions that are not before "
+            f"the end: {_abbreviate_gtid_set(extra)}",
             hint="restore it again, and prevent writes to it meanwhile",
         )
-    missing = lacking(executed, stage.end)
+    missing = find_missing_gtids(executed, stage.end)
     if not missing:
         return Step.REACHED
-    if replication is None or replication.user != stage.user or lacking(executed, stage.left_out):
+    if (
+        replication is None
+        or replication.user != stage.user
+        or find_missing_gtids(executed, stage.left_out)
+    ):
         return Step.ATTACH
-    _check_applying(stage, replication, missing)
+    _check_replica_can_continue(stage, replication, missing)
     runs = replication.applies and replication.receives != "No"
     return Step.WAIT if runs else Step.START
 
 
-def _check_applying(stage: Stage, replication: ReplicaStatus, missing: GtidSet) -> None:
-    check_replication(replication, is_filtered=stage.is_filtered)
+def _check_replica_can_continue(
+    stage: ReplicationStage, replication: ReplicaStatus, missing: GtidSet
+) -> None:
+    check_replication_errors(replication, is_filtered=stage.is_filtered)
     error = replication.apply_error
-    for table in stage.in_memory if error.number == _NO_SUCH_ROW else ():
+    for table in stage.in_memory if error.number == _ROW_NOT_FOUND_ERROR_CODE else ():
         if f" on table {table};" in error.text:
-            alter = f"ALTER TABLE {in_sql(table)} ENGINE"
+            alter = f"ALTER TABLE {quote_table_name(table)} ENGINE"
             install = "INSTALL PLUGIN IF NOT EXISTS blackhole SONAME 'ha_blackhole'; "
-            install *= flavor_of(stage.end) == MARIADB
+            install *= gtid_set_flavor(stage.end) == MARIADB
             raise TargetError(
-                f"the server cannot apply a change of the MEMORY table {plain(str(table))}, whose "
+                "the server cannot apply a change of the MEMORY table "
+                f"{escape_and_truncate(str(table))}, whose "
                 "rows are not in a copy of a server's files",
                 hint=f"on the server: SET sql_log_bin=0; {install}{alter}=BLACKHOLE; and repeat "
                 f"the command. Afterwards, in the same way: {alter}=MEMORY",
@@ -113,7 +123,8 @@ def _check_applying(stage: Stage, replication: ReplicaStatus, missing: GtidSet) 
         )
     if replication.filters:
         raise TargetError(
-            f"the server has replication filters: {', '.join(replication.filters)[:_NAMED_MAX]}",
+            "the server has replication filters: "
+            f"{', '.join(replication.filters)[:_MESSAGE_DETAIL_CHARS_MAX]}",
             hint="restart it without them, and repeat the command",
         )
     if replication.is_dump_refused:
@@ -123,12 +134,12 @@ def _check_applying(stage: Stage, replication: ReplicaStatus, missing: GtidSet) 
     file, position = replication.executed_until
     if file == stage.file and position >= stage.position:
         raise TargetError(
-            f"the server has read everything, but has not applied {_short(missing)}",
+            f"the server has read everything, but has not applied {_abbreviate_gtid_set(missing)}",
             hint="it ignores transactions from a server with its own server_id: set another one",
         )
 
 
-def wants_tls(stage: Stage, replication: ReplicaStatus) -> bool:
+def node_requires_tls(stage: ReplicationStage, replication: ReplicaStatus) -> bool:
     """Tell whether the relay node refused the restored server's connection because the connection
     did not use TLS.
     """
@@ -138,15 +149,15 @@ def wants_tls(stage: Stage, replication: ReplicaStatus) -> bool:
 def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
     """Return the variables that a recovery must change, given the server's `own` values."""
     needed = {
-        dialect.workers: max(WORKERS, own[dialect.workers]),
-        dialect.net_timeout: min(SILENCE_SECONDS_MAX, own[dialect.net_timeout]),
+        dialect.workers: max(REPLICA_WORKERS_MIN, own[dialect.workers]),
+        dialect.net_timeout: min(REPLICA_NET_TIMEOUT_SECONDS_MAX, own[dialect.net_timeout]),
     }
     return {name: value for name, value in needed.items() if value != own[name]}
 
 
 def attach_statements(
     dialect: Dialect,
-    stage: Stage,
+    stage: ReplicationStage,
     node: Address,
     *,
     executed: GtidSet,
@@ -159,23 +170,23 @@ def attach_statements(
     statements = [dialect.stop, dialect.reset] if is_set_up else []
     statements += _set_global_statements(settings)
     if dialect.is_mariadb:
-        statements.append(f"SET GLOBAL gtid_slave_pos={quoted(text_of(executed))}")
-    elif left_out := lacking(executed, stage.left_out):
+        statements.append(f"SET GLOBAL gtid_slave_pos={quoted(format_gtid_set(executed))}")
+    elif left_out := find_missing_gtids(executed, stage.left_out):
         # Attach without a password first. If the server restarts now, it starts replication by
         # itself, but must not receive anything yet. A repeated command sees that the server is set
         # up, and continues.
         statements.append(dialect.attach(node.host, node.port, stage.user, ""))
-        for gtid in each_gtid(left_out):
-            statements += dialect.leave_out(gtid)
+        for gtid in iter_gtid_strings(left_out):
+            statements += dialect.exclude_shadow_tables(gtid)
     attach = dialect.attach(node.host, node.port, stage.user, stage.password, tls=stage.tls)
     return [*statements, attach]
 
 
-def skip_statements(dialect: Dialect, stage: Stage) -> list[str]:
+def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
     """Return the statements that move MariaDB past the left-out transaction at the end of a
     stage.
     """
-    past = text_of(stage.end.union(stage.passed))
+    past = format_gtid_set(stage.end.union(stage.passed))
     return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
 
 
@@ -198,5 +209,5 @@ def bytes_applied(files: Sequence[PlannedFileData], file: str, position: int) ->
     return 0
 
 
-def _short(gtids: GtidSet) -> str:
-    return plain(str(gtids), _NAMED_MAX)
+def _abbreviate_gtid_set(gtids: GtidSet) -> str:
+    return escape_and_truncate(str(gtids), _MESSAGE_DETAIL_CHARS_MAX)

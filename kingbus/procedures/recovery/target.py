@@ -11,47 +11,56 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name
 from kingbus.procedures.recovery import rights
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
-from kingbus.procedures.recovery.own_log import leave_tables_alone, only_empty, was_applied
+from kingbus.procedures.recovery.own_log import (
+    leave_tables_alone,
+    only_emptied_memory_tables,
+    was_applied,
+)
 from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
 from kingbus.rows.errors import InexactError
-from kingbus.rows.sessions import LAX_MODE, SESSION
+from kingbus.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client, Row
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
-from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
-from kingbus.servers.privileges import Needs
+from kingbus.servers.foreign_keys import (
+    FOREIGN_KEY_COLUMNS_QUERY,
+    FOREIGN_KEY_RULES_QUERY,
+    ForeignKey,
+    parse_foreign_keys,
+)
+from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
+from kingbus.servers.privileges import PrivilegeNeeds
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import DELETE, UPDATE, Table
 
 LOGIN_SECONDS_MAX: Final = 30.0
-ANSWER_SECONDS_MAX: Final = 600.0
+STATEMENT_SECONDS_MAX: Final = 600.0
 """The timeout of a statement. It is long because STOP REPLICA waits for the current transaction."""
-COUNT_SECONDS_MAX: Final = 6 * 3600.0
+TABLE_SCAN_SECONDS_MAX: Final = 6 * 3600.0
 POLL_SECONDS_MAX: Final = 30.0
 """How long to wait for a progress query before the server counts as hung or unreachable."""
-LOCK: Final = "kingbus recover run"
+RECOVERY_LOCK_NAME: Final = "kingbus recover run"
 """The name of the GET_LOCK lock that keeps other recoveries away until the connection closes."""
-LOCK_SECONDS_MAX: Final = 5
+LOCK_WAIT_SECONDS_MAX: Final = 5
 """How long to wait for the lock, so that the server can notice that an earlier command was
 killed.
 """
-AWAY_SECONDS_MAX: Final = 600.0
+RECONNECT_SECONDS_MAX: Final = 600.0
 """How long to wait for a lost server to return. Crash recovery after a restart may take minutes."""
 
-_NO_FILTERS: Final = frozenset(
+_NON_FILTER_VARIABLES: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
 )
-_SETTING: Final = frozenset(("CASCADE", "SET NULL"))
-_STRICT: Final = frozenset(("", "OFF", "STRICT"))
+_VALUE_SETTING_KEY_ACTIONS: Final = frozenset(("CASCADE", "SET NULL"))
+_STOP_ON_ERROR_VALUES: Final = frozenset(("", "OFF", "STRICT"))
 """The values of the skip-errors and exec-mode variables with which every error stops a replica."""
-_SYSTEM: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
+_SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
 
-_OWN_TABLES: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM})"
+_USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
 _T = TypeVar("_T")
 
 
@@ -59,7 +68,12 @@ class Target:
     """The server that is being recovered. All methods block, and only one thread may call them."""
 
     def __init__(
-        self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
+        self,
+        address: Address,
+        *,
+        user: str,
+        password: Secret,
+        policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
     ) -> None:
         self.address = address
         self._client = Client(
@@ -68,10 +82,10 @@ class Target:
             password=password,
             policy=policy,
             login_seconds=LOGIN_SECONDS_MAX,
-            seconds=ANSWER_SECONDS_MAX,
+            seconds=STATEMENT_SECONDS_MAX,
             after_login=self._relock_after_login,
         )
-        self._read_seconds = ANSWER_SECONDS_MAX
+        self._read_seconds = STATEMENT_SECONDS_MAX
         self._is_claimed = False
         self._catalogue: Catalogue | None = None
         self.without_transactions: set[Table] = set()
@@ -87,7 +101,7 @@ class Target:
         """Take a named lock on the restored server, which keeps other recoveries away until this
         connection ends. Raise TargetError if another recovery holds the lock.
         """
-        owner = self._lock()
+        owner = self._try_recovery_lock()
         if owner:
             raise TargetError(
                 f"another `kingbus recover run` works on {self.address}",
@@ -104,7 +118,7 @@ class Target:
         try:
             return self.replication(), self.executed()
         finally:
-            self._read_seconds = ANSWER_SECONDS_MAX
+            self._read_seconds = STATEMENT_SECONDS_MAX
 
     def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
         """Tell whether the server really applied a GTID that it counts as executed; None if
@@ -120,7 +134,9 @@ class Target:
         """
         if not gtids or self.dialect.is_mariadb:
             return not gtids
-        return leave_tables_alone(self._client, gtids, executed, self._of_engines("'MEMORY'"))
+        return leave_tables_alone(
+            self._client, gtids, executed, self._list_tables_by_engine("'MEMORY'")
+        )
 
     def has_only_emptied(self, gtids: GtidSet, status: TargetStatus) -> bool:
         """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY
@@ -128,9 +144,9 @@ class Target:
         """
         if not (gtids and status.in_memory) or self.dialect.is_mariadb:
             return False
-        return only_empty(self._client, gtids, status.executed, status.in_memory)
+        return only_emptied_memory_tables(self._client, gtids, status.executed, status.in_memory)
 
-    def require(self, needs: Needs) -> None:
+    def require(self, needs: PrivilegeNeeds) -> None:
         """Raise TargetError if the user lacks a privilege."""
         _with_target_errors(lambda: self._client.require(needs, error=TargetError))
 
@@ -139,7 +155,7 @@ class Target:
 
         Raises TargetLostError if the server does not return.
         """
-        give_up_at = time.monotonic() + AWAY_SECONDS_MAX
+        give_up_at = time.monotonic() + RECONNECT_SECONDS_MAX
         is_reported = False
         while True:
             try:
@@ -166,25 +182,27 @@ class Target:
         """Run a query with a timeout long enough for a table scan, and return its rows as
         tuples.
         """
-        return _with_target_errors(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
+        return _with_target_errors(lambda: self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX))
 
     def perform(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
         for statement in statements:
             self.ask(statement)
 
-    def _lock(self) -> int:
+    def _try_recovery_lock(self) -> int:
         """Take the recovery lock and return 0, or return the ID of the connection that holds the
         lock.
         """
         while True:
-            got = f"GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX})"
-            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{LOCK}')")[0].values()
+            got = f"GET_LOCK('{RECOVERY_LOCK_NAME}', {LOCK_WAIT_SECONDS_MAX})"
+            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{RECOVERY_LOCK_NAME}')")[
+                0
+            ].values()
             if held == 1 or owner:
                 return 0 if held == 1 else int(owner)
 
     def _relock_after_login(self) -> None:
-        if self._is_claimed and self._lock():
+        if self._is_claimed and self._try_recovery_lock():
             self.close()
             raise TargetLostError(f"{self.address} has not closed the previous connection yet")
 
@@ -201,7 +219,7 @@ class Target:
         value = rows[0]["value"]
         return "" if value is None else str(value)
 
-    def _rows(self, statement: str) -> list[dict[str, Any]]:
+    def _query_if_supported(self, statement: str) -> list[dict[str, Any]]:
         """Run a statement and return its rows, or no rows if the server does not support the
         statement.
         """
@@ -212,14 +230,14 @@ class Target:
                 return []
             raise
 
-    def _is_on(self, variable: str) -> bool:
+    def _is_variable_on(self, variable: str) -> bool:
         return self._value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
     # -- state -------------------------------------------------------------------------------
 
     def status(self) -> TargetStatus:
         """Read everything that determines whether the server can be recovered."""
-        self.require(rights.INSPECT)
+        self.require(rights.INSPECTION_PRIVILEGES)
         version = self._value("VERSION()")
         self.dialect = Dialect.of_server(version)
         flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
@@ -229,28 +247,28 @@ class Target:
             server_id=int(self._value("@@GLOBAL.server_id", "0") or 0),
             server_uuid=self._value("@@GLOBAL.server_uuid").lower(),
             has_gtids=is_mariadb or self._value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
-            has_binlog=self._is_on("log_bin"),
-            super_read_only=self._is_on("super_read_only"),
+            has_binlog=self._is_variable_on("log_bin"),
+            super_read_only=self._is_variable_on("super_read_only"),
             executed=self.executed(),
             purged=self._purged_gtids(),
-            tables=self._count(f"information_schema.{_OWN_TABLES}"),
+            tables=self._count(f"information_schema.{_USER_TABLES_SQL}"),
             readers=[
                 f"{row['User']}@{row['Host']}"
                 for row in self.ask("SHOW PROCESSLIST")
                 if str(row["Command"]).startswith("Binlog Dump")
             ],
             group=self._group(),
-            events=self._is_on("event_scheduler")
+            events=self._is_variable_on("event_scheduler")
             and self._count("information_schema.events WHERE status = 'ENABLED'"),
             settings={
                 name: int(self._value(f"@@GLOBAL.{name}", "0"))
                 for name in (self.dialect.workers, self.dialect.net_timeout)
             },
-            filters=self._filters(),
+            filters=self._list_replication_filters(),
             passes_over=self._error_skipping_settings(),
             replication=self.replication(),
-            in_memory=self._of_engines("'MEMORY'"),
-            uncloned=self._of_engines("'MyISAM', 'CSV', 'ARCHIVE'"),
+            in_memory=self._list_tables_by_engine("'MEMORY'"),
+            uncloned=self._list_tables_by_engine("'MyISAM', 'CSV', 'ARCHIVE'"),
             is_clone=self._is_clone(),
         )
 
@@ -268,20 +286,22 @@ class Target:
         return self._tables("'VIEW'")
 
     def _tables(self, without: str) -> set[Table]:
-        return self._named(f"{_OWN_TABLES} AND table_type NOT IN ({without})")
+        return self._query_table_names(f"{_USER_TABLES_SQL} AND table_type NOT IN ({without})")
 
-    def _of_engines(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
-        found = self._named(f"{_OWN_TABLES} AND engine IN ({engines}) AND table_type {types}")
+    def _list_tables_by_engine(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
+        found = self._query_table_names(
+            f"{_USER_TABLES_SQL} AND engine IN ({engines}) AND table_type {types}"
+        )
         return sorted(found, key=str)
 
-    def versioned(self) -> set[Table]:
+    def list_versioned_tables(self) -> set[Table]:
         """List the system-versioned tables of a MariaDB server."""
-        return self._named("tables WHERE table_type = 'SYSTEM VERSIONED'")
+        return self._query_table_names("tables WHERE table_type = 'SYSTEM VERSIONED'")
 
-    def with_floats(self) -> set[Table]:
-        return self._named("columns WHERE data_type = 'float'")
+    def list_tables_with_floats(self) -> set[Table]:
+        return self._query_table_names("columns WHERE data_type = 'float'")
 
-    def _named(self, rows: str) -> set[Table]:
+    def _query_table_names(self, rows: str) -> set[Table]:
         query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
         return {Table(row["s"], row["t"]) for row in self.ask(query)}
 
@@ -298,16 +318,18 @@ class Target:
         Only the clone plugin records that, and only if it replaced the data of a running server.
         """
         has_plugin = self._count("information_schema.plugins WHERE plugin_name = 'clone'")
-        return bool(has_plugin and self._rows("SELECT 1 FROM performance_schema.clone_status"))
+        return bool(
+            has_plugin and self._query_if_supported("SELECT 1 FROM performance_schema.clone_status")
+        )
 
-    def empty_among(self, tables: Iterable[Table]) -> list[Table]:
+    def list_empty_tables(self, tables: Iterable[Table]) -> list[Table]:
         """List the `tables` that have no rows.
 
         This opens the tables. When a server first opens a MEMORY table, it logs a transaction that
         empties the table.
         """
         query = "SELECT 1 FROM {} LIMIT 1"
-        return [table for table in tables if not self.ask(query.format(in_sql(table)))]
+        return [table for table in tables if not self.ask(query.format(quote_table_name(table)))]
 
     def shape(self, table: Table) -> TableStructure | None:
         """Read a table's definition.
@@ -321,13 +343,17 @@ class Target:
         def look() -> TableStructure | None:
             client = self._client
             if self._catalogue is None:
-                client.perform((*SESSION, LAX_MODE))
+                client.perform((*SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL))
                 is_mariadb = self.dialect.is_mariadb
                 self._catalogue = Catalogue(client.rows, client.grants(), is_mariadb=is_mariadb)
-                engines = "'Aria'" if self._of_engines("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
-                self.without_transactions = set(self._of_engines(engines, "= 'BASE TABLE'"))
+                engines = (
+                    "'Aria'" if self._list_tables_by_engine("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
+                )
+                self.without_transactions = set(
+                    self._list_tables_by_engine(engines, "= 'BASE TABLE'")
+                )
             if table in self.without_transactions:
-                return self._catalogue.read_any_table(table)
+                return self._catalogue.read_table_structure(table)
             return self._catalogue.shape(table)
 
         try:
@@ -342,26 +368,35 @@ class Target:
         """Return a table's CREATE TABLE statement. Call `shape` first, which sets up the
         session.
         """
-        return _text(self.ask(f"SHOW CREATE TABLE {in_sql(table)}")[0]["Create Table"])
+        return _decode_if_bytes(
+            self.ask(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"]
+        )
 
-    def has_at_most(self, table: Table, rows: int) -> bool:
+    def has_at_most_rows(self, table: Table, rows: int) -> bool:
         """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
-        return self._count(f"(SELECT 1 FROM {in_sql(table)} LIMIT {rows + 1}) AS t") <= rows  # noqa: S608
+        first_rows = f"SELECT 1 FROM {quote_table_name(table)} LIMIT {rows + 1}"  # noqa: S608
+        return self._count(f"({first_rows}) AS t") <= rows
 
     def count_rows(self, table: Table) -> int:
         """Count a table's rows, which takes as long as a scan of one of its indexes."""
-        return int(self.query_with_long_timeout(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
+        query = f"SELECT COUNT(*) FROM {quote_table_name(table)}"  # noqa: S608
+        return int(self.query_with_long_timeout(query)[0][0])
 
     def count_programs(self, kind: str) -> int:
         """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
-        return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
+        return self._count(
+            f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
+        )
 
     def foreign_keys(self) -> list[ForeignKey]:
         """List the foreign keys of all tables."""
-        return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
+        return parse_foreign_keys(
+            map(dict.values, self.ask(FOREIGN_KEY_COLUMNS_QUERY)),
+            map(dict.values, self.ask(FOREIGN_KEY_RULES_QUERY)),
+        )
 
-    def setting_keys(self) -> list[tuple[str, Table, Table]]:
+    def list_value_setting_keys(self) -> list[tuple[str, Table, Table]]:
         """List the foreign key actions that set values, each as the kind of change, parent and
         child.
         """
@@ -369,7 +404,7 @@ class Target:
             (kind, key.parent, key.child)
             for key in self.foreign_keys()
             for kind, sets in (
-                (UPDATE, key.on_update in _SETTING),
+                (UPDATE, key.on_update in _VALUE_SETTING_KEY_ACTIONS),
                 (DELETE, key.on_delete == "SET NULL"),
             )
             if sets
@@ -379,7 +414,7 @@ class Target:
         """List the views and the tables with triggers, through which a statement can change other
         tables.
         """
-        return self._named(
+        return self._query_table_names(
             "views UNION SELECT event_object_schema, event_object_table"
             " FROM information_schema.triggers"
         )
@@ -387,14 +422,20 @@ class Target:
     def prepared(self) -> list[str]:
         """List the IDs of the prepared XA transactions, in the form that XA COMMIT takes."""
         if self.dialect.is_mariadb:
-            return [_text(row["data"]) for row in self._rows("XA RECOVER FORMAT='SQL'")]
+            return [
+                _decode_if_bytes(row["data"])
+                for row in self._query_if_supported("XA RECOVER FORMAT='SQL'")
+            ]
         found = []
-        for row in self._rows("XA RECOVER CONVERT XID"):
-            digits, first = _text(row["data"]).removeprefix("0x"), 2 * int(row["gtrid_length"])
+        for row in self._query_if_supported("XA RECOVER CONVERT XID"):
+            digits, first = (
+                _decode_if_bytes(row["data"]).removeprefix("0x"),
+                2 * int(row["gtrid_length"]),
+            )
             found.append(f"X'{digits[:first]}',X'{digits[first:]}',{row['formatID']}")
         return found
 
-    def _filters(self) -> list[str]:
+    def _list_replication_filters(self) -> list[str]:
         """List the global replication filters. A channel's own filters appear in its replica
         status.
         """
@@ -403,11 +444,11 @@ class Target:
             return [
                 f"{row['Variable_name']}={row['Value']}"
                 for row in rows
-                if row["Value"] and str(row["Variable_name"]) not in _NO_FILTERS
+                if row["Value"] and str(row["Variable_name"]) not in _NON_FILTER_VARIABLES
             ]
         return [
             f"{row['name']}={row['rule']}"
-            for row in self._rows(
+            for row in self._query_if_supported(
                 "SELECT filter_name AS name, filter_rule AS rule"
                 " FROM performance_schema.replication_applier_global_filters"
             )
@@ -420,13 +461,17 @@ class Target:
         word, _, _ = self.dialect.workers.partition("_")
         names = (f"{word}_skip_errors", f"{word}_exec_mode")
         values = {name: self._value(f"@@GLOBAL.{name}") for name in names}
-        return [f"{name}={value}" for name, value in values.items() if value.upper() not in _STRICT]
+        return [
+            f"{name}={value}"
+            for name, value in values.items()
+            if value.upper() not in _STOP_ON_ERROR_VALUES
+        ]
 
     def _count(self, rows: str) -> int:
         return int(self._value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
 
     def _group(self) -> str:
-        members = self._rows(
+        members = self._query_if_supported(
             "SELECT member_state AS state FROM performance_schema.replication_group_members"
             " WHERE member_state IN ('ONLINE', 'RECOVERING')"
         )
@@ -437,7 +482,7 @@ class Target:
             for row in self.ask("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
         }
         size = status.get("wsrep_cluster_size", "0")
-        is_member = self._is_on("wsrep_on") and size.isdigit() and int(size) > 0
+        is_member = self._is_variable_on("wsrep_on") and size.isdigit() and int(size) > 0
         return "a Galera cluster" if is_member else ""
 
     def executed(self) -> GtidSet:
@@ -447,10 +492,10 @@ class Target:
         """
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_executed"))
-        found = Position.parse(",".join(self._positions()))
+        found = Position.parse(",".join(self._read_mariadb_positions()))
         return GtidSet.parse(str(found))
 
-    def _positions(self) -> tuple[str, str]:
+    def _read_mariadb_positions(self) -> tuple[str, str]:
         """Read MariaDB's applied position and its logged position."""
         return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
 
@@ -458,7 +503,7 @@ class Target:
         """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
-        applied, logged = (Position.parse(text).last for text in self._positions())
+        applied, logged = (Position.parse(text).last for text in self._read_mariadb_positions())
         rest = {domain: end for domain, end in applied.items() if domain not in logged}
         return GtidSet.parse(str(Position(rest)))
 
@@ -486,5 +531,5 @@ def _with_target_errors(run: Callable[[], _T]) -> _T:
         raise _RefusedError(error) from error
 
 
-def _text(value: str | bytes) -> str:
+def _decode_if_bytes(value: str | bytes) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else value

@@ -5,34 +5,34 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kingbus.procedures.mistakes.comparison import shortened
-from kingbus.procedures.mistakes.log.changes import steps_of
+from kingbus.procedures.mistakes.comparison import shorten_long_literal
+from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.lookups import TouchedRow, column_indexes, lookup_column_indexes
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
+from kingbus.rows.exact_rows import UNLOGGED_VALUE, ExactTable, RowImage, Rows
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DELETE, Statement, Table
 
-_BATCH_CHARACTERS: Final = 150_000
-_SCAN_CHARACTERS: Final = 3_000_000
+_LOOKUP_BATCH_CHARS: Final = 150_000
+_KEYLESS_LOOKUP_BATCH_CHARS: Final = 3_000_000
 """The number of characters of row values that one lookup query may have for a table without a key.
 It is large because each such query scans the table.
 """
-_ROW_CHARACTERS: Final = 40
+_ROW_OVERHEAD_CHARS: Final = 40
 """The number of characters that each row adds to a lookup query, in addition to the length of its
 values.
 """
 
-DecoderOf = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
+TableDecoderLookup = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
 """A function from a GTID, a logged table name and its table map to the server's table definition
 and a decoder.
 """
 
 
-def _shows_former(row: TouchedRow) -> bool:
+def _former_row_reveals_mistake(row: TouchedRow) -> bool:
     """Tell whether looking up this row's former values would fail on a server that has applied the
     mistake, and so would reveal the mistake.
     """
@@ -47,7 +47,7 @@ class TouchedRows(TransactionReader):
     Pass the oldest transaction first. The methods raise MalformedEventError and sqlite3.Error.
     """
 
-    def __init__(self, decoder_of: DecoderOf) -> None:
+    def __init__(self, decoder_of: TableDecoderLookup) -> None:
         super().__init__()
         self.shapes: dict[Table, TableStructure] = {}
         self.unread: dict[Table, str] = {}
@@ -77,7 +77,7 @@ class TouchedRows(TransactionReader):
         rows = self._rows(table, "former <> '[]' AND copies >= 0")
         return (dict(zip(names, row.former, strict=False)) for row in rows)
 
-    def only_lost_copies(self, table: Table) -> bool:
+    def only_deleted_keyless_rows(self, table: Table) -> bool:
         """Tell whether the mistake only deleted rows from a table that has no key.
 
         A server that has the mistake then passes all lookups, if those rows had equal twins.
@@ -89,7 +89,7 @@ class TouchedRows(TransactionReader):
         removed.
         """
         rows = self._rows(table, "copies > 0 OR last <> '[]'")
-        return self._batched(
+        return self._split_into_batches(
             table, (it._replace(copies=1) if it.former and it.left else it for it in rows)
         )
 
@@ -102,9 +102,9 @@ class TouchedRows(TransactionReader):
         without a key, or for an UPDATE that did not log the former values.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
-        if not any(map(_shows_former, self._rows(table, changed))):
+        if not any(map(_former_row_reveals_mistake, self._rows(table, changed))):
             rows = self._rows(table, changed)
-            yield from self._batched(
+            yield from self._split_into_batches(
                 table, (TouchedRow(it.left or it.former, [], -it.copies or 1) for it in rows)
             )
 
@@ -113,12 +113,18 @@ class TouchedRows(TransactionReader):
         for former, left, copies in self._file.execute(query, (repr(table),)):
             yield TouchedRow(json.loads(former), json.loads(left), copies)
 
-    def _batched(self, table: Table, rows: Iterator[TouchedRow]) -> Iterator[list[TouchedRow]]:
+    def _split_into_batches(
+        self, table: Table, rows: Iterator[TouchedRow]
+    ) -> Iterator[list[TouchedRow]]:
         batch, size = list[TouchedRow](), 0
-        limit = _BATCH_CHARACTERS if lookup_column_indexes(self.shapes[table]) else _SCAN_CHARACTERS
+        limit = (
+            _LOOKUP_BATCH_CHARS
+            if lookup_column_indexes(self.shapes[table])
+            else _KEYLESS_LOOKUP_BATCH_CHARS
+        )
         for row in rows:
             batch.append(row)
-            size += len(repr(row.former + row.left)) + _ROW_CHARACTERS
+            size += len(repr(row.former + row.left)) + _ROW_OVERHEAD_CHARS
             if size > limit:
                 yield batch
                 batch, size = [], 0
@@ -153,8 +159,8 @@ class TouchedRows(TransactionReader):
 
     def _keep(self, shape: TableStructure, rows: Rows) -> None:
         self.shapes[shape.table] = shape
-        pairs = list(steps_of(rows))
-        self._note_cascades(shape, rows.kind, pairs)
+        pairs = list(row_changes_of_event(rows))
+        self._record_cascading_keys(shape, rows.kind, pairs)
         origin = (
             repr(shape.table),
             self._first_gtids.setdefault(shape.table, self.gtid) == self.gtid,
@@ -169,7 +175,7 @@ class TouchedRows(TransactionReader):
         )
 
     def _steps(
-        self, shape: TableStructure, pairs: list[tuple[Image, Image]]
+        self, shape: TableStructure, pairs: list[tuple[RowImage, RowImage]]
     ) -> Iterator[tuple[list[str], TouchedRow]]:
         """Yield each affected key with the change of its row. Without a key, equal rows are
         counted.
@@ -184,17 +190,22 @@ class TouchedRows(TransactionReader):
         for pair in pairs:
             before, after = (
                 [
-                    ABSENT if at in unknown else value if at in places else shortened(value)
+                    UNLOGGED_VALUE
+                    if at in unknown
+                    else value
+                    if at in places
+                    else shorten_long_literal(value)
                     for at, value in enumerate(image)
                 ]
                 for image in pair
             )
-            if ABSENT in before and any(
-                was and was != now and not shortened(was) for was, now in zip(*pair, strict=False)
+            if UNLOGGED_VALUE in before and any(
+                was and was != now and not shorten_long_literal(was)
+                for was, now in zip(*pair, strict=False)
             ):
                 raise InexactError("it changed a JSON document that is too large for a query")
             old, new = ([image[at] for at in places if image] for image in (before, after))
-            if not places or ABSENT in old or ABSENT in new:
+            if not places or UNLOGGED_VALUE in old or UNLOGGED_VALUE in new:
                 for image, copies in ((before, 1), (after, -1)):
                     if image:
                         yield image, TouchedRow(image, [], copies)
@@ -206,8 +217,8 @@ class TouchedRows(TransactionReader):
                 if new:
                     yield new, TouchedRow([], [] if may_be_freed else after, -1)
 
-    def _note_cascades(
-        self, shape: TableStructure, kind: str, pairs: list[tuple[Image, Image]]
+    def _record_cascading_keys(
+        self, shape: TableStructure, kind: str, pairs: list[tuple[RowImage, RowImage]]
     ) -> None:
         for key in shape.children:
             places = column_indexes(shape, key.referenced)

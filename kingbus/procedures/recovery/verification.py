@@ -7,8 +7,8 @@ from dataclasses import replace
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.found import Found, is_after
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
 from kingbus.procedures.recovery import (
     checks,
     evidence,
@@ -18,24 +18,28 @@ from kingbus.procedures.recovery import (
     warnings,
 )
 from kingbus.procedures.recovery.backup import BackupState
-from kingbus.procedures.recovery.migrations import Migrations, read_migrations, up_to_end
-from kingbus.procedures.recovery.planning import Planner, RecoveryOptions
+from kingbus.procedures.recovery.migrations import (
+    Migrations,
+    gtids_up_to_recovery_end,
+    read_migrations,
+)
+from kingbus.procedures.recovery.planning import RecoveryOptions, RecoveryPlanner
 from kingbus.procedures.recovery.samples import Sample
-from kingbus.procedures.recovery.scope import Scope
-from kingbus.procedures.recovery.start import check_sample
+from kingbus.procedures.recovery.scope import RecoveryScope
+from kingbus.procedures.recovery.start import check_sample_matches_gtids
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.recovery.dependence import STATEMENT
-from kingbus.recovery.plan import lacking
+from kingbus.recovery.plan import find_missing_gtids
 from kingbus.search.question import transactions
 from kingbus.statements.statement import ALL_TABLES, Table
 
 
-def wanted_by(scope: Scope | None) -> Callable[[Table], bool]:
+def make_table_predicate(scope: RecoveryScope | None) -> Callable[[Table], bool]:
     return lambda table: scope is None or selection.has(scope.patterns, table)
 
 
-class Verification:
+class RecoveryVerifier:
     """Checks the server's data before and after one recovery run, and collects the warnings.
 
     All methods block. `report` receives the messages.
@@ -43,10 +47,10 @@ class Verification:
 
     def __init__(
         self,
-        history: History,
+        history: RelayLogClient,
         target: Target,
         options: RecoveryOptions,
-        planner: Planner,
+        planner: RecoveryPlanner,
         report: Callable[[str], None],
     ) -> None:
         self._history = history
@@ -86,29 +90,35 @@ class Verification:
         tables = target.tables() if named.tables or named.schemas else set()
         evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
         if named.tables:
-            names = evidence.same_tables(named.tables, tables)
-            evidence.check_tables(named.tables, names, backup)
+            names = evidence.match_dumped_table_names(named.tables, tables)
+            evidence.check_dumped_tables_exist(named.tables, names, backup)
             for table, rows in named.tables.items():
                 if rows is not None:
-                    evidence.check_rows(table, rows, target.count_rows(names[table]), backup)
+                    evidence.check_row_count_matches(
+                        table, rows, target.count_rows(names[table]), backup
+                    )
             for kind, count in named.programs.items():
-                evidence.check_programs(kind, count, target.count_programs(kind), backup)
+                evidence.check_stored_program_count(
+                    kind, count, target.count_programs(kind), backup
+                )
             self.is_compared, holds_dump = True, len(names) == len(tables)
         if not resets:
             return
-        own = checks.own_writes(status)
+        own = checks.locally_written_gtids(status)
         is_untouched = not holds_dump and target.leave_tables_alone(own, status.executed)
-        if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
-            self.warn(evidence.check_discarded(status, self._options.discarded))
-        elif evidence.is_older(status, backup) and not holds_dump:
+        if not evidence.may_reset_binlog(
+            status, backup, holds_dump=holds_dump, is_untouched=is_untouched
+        ):
+            self.warn(evidence.check_discard_confirmed(status, self._options.discarded))
+        elif evidence.is_older_than_backup(status, backup) and not holds_dump:
             self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
 
-    def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+    def check_migrations(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
         """Raise TargetError if a later migration may skip or damage the rows that the mistake
         removed.
         """
         self._migrations = read_migrations(
-            self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
+            self._history, self._target, plan, self._planner.left_out, make_table_predicate(scope)
         )
         for found, hint in (
             (
@@ -136,33 +146,33 @@ class Verification:
                 )
             self.warn(migration.warning)
 
-    def compare_start(
+    def compare_rows_at_start(
         self,
         status: TargetStatus,
         plan: RecoveryPlanData,
-        scope: Scope | None,
+        scope: RecoveryScope | None,
         *,
         start: GtidSet,
         backup: GtidSet,
     ) -> None:
         if not start:
             return
-        sample = self.at_start = self._sample(plan, scope, start)
-        is_resumed = checks.is_resumed(status)
+        sample = self.at_start = self._compare_sample_rows(plan, scope, start)
+        is_resumed = checks.has_interrupted_recovery(status)
         # Do not refuse differing rows after an interrupted run, because the operator may have
         # repaired rows by hand, following a hint.
         if not (is_resumed or plan.get("left_out_in_backup")):
-            check_sample(sample, status, start, backup)
+            check_sample_matches_gtids(sample, status, start, backup)
         if sample.differ:
             self.warn(f"before anything was applied, {sample.difference}")
-        elif lacking(backup, start) and not (is_resumed or sample.earlier):
+        elif find_missing_gtids(backup, start) and not (is_resumed or sample.earlier):
             self.warn(
                 "the server counts more as executed than its backup has, and no row shows "
                 "whether an earlier run applied that, or the backup was loaded again since"
             )
 
     def open_emptied_tables(
-        self, status: TargetStatus, scope: Scope | None, start: GtidSet
+        self, status: TargetStatus, scope: RecoveryScope | None, start: GtidSet
     ) -> bool:
         """Warn of tables whose rows a physical backup lacks, and tell whether opening them logged a
         GTID.
@@ -170,11 +180,11 @@ class Verification:
         The MEMORY tables are opened now, because otherwise replication would open them and the
         server would log a transaction of its own during the recovery.
         """
-        in_memory, uncloned = self._target.empty_among(status.in_memory), list[Table]()
+        in_memory, uncloned = self._target.list_empty_tables(status.in_memory), list[Table]()
         # Look for tables that CLONE left empty only on MySQL 8.0.17 and later, because earlier
         # versions have no CLONE.
-        if checks.knows_its_set(status):
-            uncloned = self._target.empty_among(status.uncloned)
+        if checks.has_current_gtid_table(status):
+            uncloned = self._target.list_empty_tables(status.uncloned)
         # A backup that lists its schemas is a physical backup by another tool, so CLONE did not
         # create this server.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
@@ -193,28 +203,30 @@ class Verification:
                 self.warn(*warnings.emptied_table_warnings(listed, why))
         if not status.in_memory:
             return False
-        return bool(checks.own_writes(replace(status, executed=self._target.executed())))
+        return bool(checks.locally_written_gtids(replace(status, executed=self._target.executed())))
 
-    def check_result(self, plan: RecoveryPlanData, scope: Scope | None, start: GtidSet) -> None:
+    def check_result(
+        self, plan: RecoveryPlanData, scope: RecoveryScope | None, start: GtidSet
+    ) -> None:
         """Check the restored server's data once it has reached the recovery's target, and collect
         warnings about any differences from the binlog.
         """
-        self._check_afterwards(plan)
-        if lacking(start, GtidSet.parse(plan["end"])):
-            self._compare_end(plan, scope)
-        self._check_mistake(plan, scope)
+        self._add_server_side_warnings(plan)
+        if find_missing_gtids(start, GtidSet.parse(plan["end"])):
+            self._compare_rows_at_end(plan, scope)
+        self._check_mistake_not_applied(plan, scope)
         if start and not self.at_start.rows:
-            self.warnings.append(warnings.UNCOMPARED)
+            self.warnings.append(warnings.NO_ROWS_COMPARED_WARNING)
         if not self._planner.is_left_out:
             self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
 
-    def _check_afterwards(self, plan: RecoveryPlanData) -> None:
+    def _add_server_side_warnings(self, plan: RecoveryPlanData) -> None:
         """Add the warnings that require querying the recovered server: about foreign keys, triggers
         and views that skipped transactions involve, and about prepared XA transactions.
         """
         try:
             if changes := plan.get("left_out_tables"):
-                children = evidence.cascaded_tables(changes, self._target.setting_keys())
+                children = evidence.cascaded_tables(changes, self._target.list_value_setting_keys())
                 self.warnings += warnings.foreign_key_warnings(children)
                 indirect = self._target.indirect() if STATEMENT in changes else set()
                 self.warnings += warnings.indirect_write_warnings(
@@ -224,7 +236,9 @@ class Verification:
         except TargetError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
-    def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+    def _check_mistake_not_applied(
+        self, plan: RecoveryPlanData, scope: RecoveryScope | None
+    ) -> None:
         """Look up the rows of the transactions that the server must not have applied."""
         backup, following = self._options.backup, self._options.end.get("before") or ""
         self._target.clear_definition_cache()
@@ -232,7 +246,7 @@ class Verification:
         check = mistakes.MistakeCheck(
             self._history,
             self._target,
-            wanted_by(scope),
+            make_table_predicate(scope),
             has_backup=bool(plan["from"]),
             precedes=self._backup_precedes,
         )
@@ -241,34 +255,38 @@ class Verification:
         try:
             # Compare rows with the transaction after the target only if nothing was skipped,
             # because otherwise the server's rows differ from the source's on purpose.
-            self.warnings += check.check_following(
+            self.warnings += check.check_next_not_applied(
                 transactions(following), compares_rows=not left_out
             )
             if left_out:
-                applied = up_to_end(self._history, plan).subtract(left_out)
+                applied = gtids_up_to_recovery_end(self._history, plan).subtract(left_out)
                 self.warnings += check.of_left_out(left_out, applied, self._migrations)
                 self.backfill_file = check.backfill_file
             self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
             if backup is not None and backup.may_be_ahead:
-                first = mistakes.first_of(self._history, left_out.union(transactions(following)))
+                first = mistakes.find_first_transactions(
+                    self._history, left_out.union(transactions(following))
+                )
                 self.warnings += warnings.no_snapshot_warnings(
                     backup, (first[0] if first else plan)["time"]
                 )
         except (KingbusError, OSError, sqlite3.Error) as error:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
 
-    def _backup_precedes(self, transaction: Found) -> bool:
+    def _backup_precedes(self, transaction: FoundTransaction) -> bool:
         """Tell whether the backup's own file, or its rows, show that it lacks a transaction."""
         backup, unapplied = self._options.backup, self.at_start.first_unapplied
         has_file = backup is not None and bool(backup.written_at)
-        return has_file or (unapplied is not None and not is_after(unapplied, transaction))
+        return has_file or (unapplied is not None and not is_logged_after(unapplied, transaction))
 
-    def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:
+    def _compare_sample_rows(
+        self, plan: RecoveryPlanData, scope: RecoveryScope | None, at: GtidSet
+    ) -> Sample:
         """Compare a sample of the server's rows with the log at `at`.
 
         Tables of left-out transactions are skipped, since they differ from the source's on purpose.
         """
-        has_left_out = lacking(at, self._planner.left_out) != self._planner.left_out
+        has_left_out = find_missing_gtids(at, self._planner.left_out) != self._planner.left_out
         changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
 
@@ -284,12 +302,12 @@ class Verification:
             self.warn(f"the server's rows could not be compared with the log: {error}")
             return Sample()
 
-    def _compare_end(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+    def _compare_rows_at_end(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
         """Warn if the server's rows differ from the rows that the log shows at the end.
 
         The first changes after the end are usually the mistake, which the backup may have
         contained.
         """
-        self.at_end = self._sample(plan, scope, GtidSet.parse(plan["end"]))
+        self.at_end = self._compare_sample_rows(plan, scope, GtidSet.parse(plan["end"]))
         if self.at_end.differ:
             self.warnings.append(f"at the end, {self.at_end.difference}")

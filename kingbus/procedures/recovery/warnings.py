@@ -8,25 +8,25 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.api_types import RecoveryPlanData, SyncerStatusData
-from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.units import parse_time
-from kingbus.procedures.recovery.backup import MAY_HAVE_MISTAKE, BackupState
-from kingbus.procedures.recovery.evidence import SET_CHARACTERS_MAX, some
+from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_MISTAKE_WARNING, BackupState
+from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX, some
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.recovery.dependence import ANY
-from kingbus.recovery.left_out import is_many, named
-from kingbus.recovery.plan import text_of
+from kingbus.recovery.left_out import has_too_many_to_list, named
+from kingbus.recovery.plan import format_gtid_set
 from kingbus.search.question import transactions
 from kingbus.statements.statement import DDL, Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-BEHIND_SECONDS: Final = 5
+RECEIVER_LAG_SECONDS_MAX: Final = 5
 """The relay's replication lag in seconds up to which it is assumed to have every commit from before
 the operator typed the command.
 """
-CLOCKS_SECONDS: Final = 60
+CLOCK_SKEW_SECONDS_MAX: Final = 60
 """How far the source's clock may be ahead of the clock that set the backup file's time."""
-UNCOMPARED: Final = (
+NO_ROWS_COMPARED_WARNING: Final = (
     "no row could be compared with the log at the start, so nothing shows that the server held "
     "the backup of that moment, and not another day's"
 )
@@ -36,7 +36,7 @@ def receiver_warning(status: SyncerStatusData) -> str:
     """Return why the relay may lack the source's newest transactions, or "" if it is up to date."""
     if status["status"] != "running":
         why = f"the receiver's status is {status['status']}"
-    elif (behind := status.get("seconds_behind_source") or 0) > BEHIND_SECONDS:
+    elif (behind := status.get("seconds_behind_source") or 0) > RECEIVER_LAG_SECONDS_MAX:
         why = f"the receiver is {behind} s behind"
     else:
         return ""
@@ -54,9 +54,16 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
         yield backup.doubt
     if backup.gtids is not None:
         return
-    place, began = f"{plain(backup.file)}:{backup.position}", plan.get("backup_file_time")
+    place, began = (
+        f"{escape_and_truncate(backup.file)}:{backup.position}",
+        plan.get("backup_file_time"),
+    )
     hint = "name the GTID set that the backup contains: --backup-gtids SET"
-    if began and backup.written_at and parse_time(began) > backup.written_at + CLOCKS_SECONDS:
+    if (
+        began
+        and backup.written_at
+        and parse_time(began) > backup.written_at + CLOCK_SKEW_SECONDS_MAX
+    ):
         raise TargetError(
             f"the backup's position {place} is not one of the source, whose file of that name "
             f"began after the backup was written, at {began}",
@@ -64,7 +71,8 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
         )
     yield (
         f"the backup names only the position {place}. It was taken for "
-        f"'{plain(plan['from'], SET_CHARACTERS_MAX)}', by the source's file of that name"
+        f"'{escape_and_truncate(plan['from'], GTID_SET_CHARS_MAX)}', "
+        "by the source's file of that name"
         f"{f', which began at {began}' if began else ''}. That holds only for a backup of the "
         f"source itself; for one of a replica, {hint}"
     )
@@ -75,18 +83,20 @@ def no_snapshot_warnings(backup: BackupState, mistaken_after: str | None) -> Ite
 
     `mistaken_after` is a time at or before the first transaction that the server must not have.
     """
-    is_before = mistaken_after and backup.written_at + CLOCKS_SECONDS < parse_time(mistaken_after)
+    is_before = mistaken_after and backup.written_at + CLOCK_SKEW_SECONDS_MAX < parse_time(
+        mistaken_after
+    )
     if backup.may_be_ahead and not is_before:
-        yield MAY_HAVE_MISTAKE
+        yield DUMP_MAY_HAVE_MISTAKE_WARNING
 
 
-def end_warnings(plan: RecoveryPlanData) -> Iterator[str]:
+def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if not plan["certain"]:
         yield f"what the source committed after {plan['received_until']} may be missing"
     if plan.get("doubt"):
         yield plan["doubt"]
     if earlier := plan.get("left_out_earlier"):
-        if len(earlier) > SET_CHARACTERS_MAX:
+        if len(earlier) > GTID_SET_CHARS_MAX:
             earlier = "the set `left_out_earlier` of kingbus recover plan --json"
         yield (
             f"the data has the changes of {earlier}, which were left out when another server "
@@ -94,13 +104,14 @@ def end_warnings(plan: RecoveryPlanData) -> Iterator[str]:
         )
     if had := plan.get("left_out_in_backup"):
         yield (
-            f"the backup may have the changes of {plain(had, SET_CHARACTERS_MAX)}, which were left "
+            "the backup may have the changes of "
+            f"{escape_and_truncate(had, GTID_SET_CHARS_MAX)}, which were left "
             "out when another server "
             "became the source. To have the data without them, use a backup from before them"
         )
 
 
-def dependents_of(plan: RecoveryPlanData) -> GtidSet:
+def dependent_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
     """Return the later transactions that depend on the left-out transactions."""
     if "dependent_gtid_set" in plan:
         return GtidSet.parse(plan["dependent_gtid_set"])
@@ -111,18 +122,18 @@ def dependents_of(plan: RecoveryPlanData) -> GtidSet:
 
 def check_dependents(plan: RecoveryPlanData) -> None:
     """Raise TargetError if later transactions depend on the left-out transactions."""
-    found = dependents_of(plan)
+    found = dependent_gtids_of_plan(plan)
     if not found:
         return
     hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
     chain = GtidSet.parse(plan["chain_gtid_set"]) if "chain_gtid_set" in plan else found
-    if chain and not is_many(chain):
+    if chain and not has_too_many_to_list(chain):
         more = chain.subtract(found).count()
         also = f", and {more:,} more depending on them" if more else ""
         hint += f". To leave them out too{also}: --without {chain}"
     listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan.get("later", ())]
     ddl = [each for each in listed if each["kind"] == DDL and not each.get("is_doubtful")]
-    which = _first(found)
+    which = _format_first_gtid(found)
     if ddl and DDL not in plan.get("left_out_tables", {}):
         which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
@@ -134,18 +145,18 @@ def check_dependents(plan: RecoveryPlanData) -> None:
     )
 
 
-def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
+def skipped_transaction_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if doubtful := GtidSet.parse(plan.get("doubtful_gtid_set", "")):
         yield (
             f"later transactions met other rows at the source than here, so their result may be "
-            f"wrong: {_first(doubtful)}. See kingbus recover plan --list-dependent"
+            f"wrong: {_format_first_gtid(doubtful)}. See kingbus recover plan --list-dependent"
         )
-    if found := dependents_of(plan):
+    if found := dependent_gtids_of_plan(plan):
         yield (
             "the data is not as if what was left out had never happened: "
             f"{_dependent_count_text(found)} on it, "
             f"and may have brought its changes back or put values into wrong columns: "
-            f"{_first(found)}"
+            f"{_format_first_gtid(found)}"
         )
 
 
@@ -153,7 +164,7 @@ def unknown_outcome_warning(left_out: GtidSet) -> str:
     """Return a warning that the server's GTID set already contained transactions that the recovery
     should skip, so that it is unknown whether they were applied.
     """
-    shown = next(each_gtid(left_out)) if is_many(left_out) else named(left_out)
+    shown = next(iter_gtid_strings(left_out)) if has_too_many_to_list(left_out) else named(left_out)
     return (
         f"the server had {named(left_out)} before, and nothing shows whether it was left out or "
         f"applied. See what it changed: kingbus binlog find --gtid '{shown}'"
@@ -185,14 +196,17 @@ def gtid_gap_warnings(holes: GtidSet) -> Iterator[str]:
     if holes:
         yield (
             "the backup's GTID set has holes, which this plan applies: "
-            f"{plain(str(holes), SET_CHARACTERS_MAX)}. That is right for a replica that had not "
+            f"{escape_and_truncate(str(holes), GTID_SET_CHARS_MAX)}. "
+            "That is right for a replica that had not "
             "applied them yet, and wrong for a copy of a source's files without its binary logs"
         )
 
 
 def older_backup_warning(executed: GtidSet) -> str:
     return (
-        f"the server counted only {plain(text_of(executed), SET_CHARACTERS_MAX)} as executed. If "
+        "the server counted only "
+        f"{escape_and_truncate(format_gtid_set(executed), GTID_SET_CHARS_MAX)} "
+        "as executed. If "
         "it was restored from an older backup than the one named, what came between is missing"
     )
 
@@ -216,7 +230,7 @@ def _dependent_count_text(gtids: GtidSet) -> str:
     return "1 later transaction depends" if count == 1 else f"{count:,} later transactions depend"
 
 
-def _first(gtids: GtidSet) -> str:
+def _format_first_gtid(gtids: GtidSet) -> str:
     """Format the first GTID of a set in full, followed by the number of other GTIDs."""
-    first, more = next(iter(each_gtid(gtids))), gtids.count() - 1
+    first, more = next(iter(iter_gtid_strings(gtids))), gtids.count() - 1
     return f"{first} and {more:,} more" if more else first

@@ -9,22 +9,22 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.found import time_of
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.found import transaction_time
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.rejoin.sets import GtidSplit, split_mariadb, split_mysql
-from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.rejoin.sets import GtidSplit, split_mariadb_gtids, split_mysql_gtids
+from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.sets import gtids_beyond, short
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Account, Server
 from kingbus.source.choice.codes import Code
-from kingbus.state.choice import written_by
+from kingbus.state.choice import select_gtids_written_by
 
-_OTHER_HISTORY: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED})
+_DIVERGED_HISTORY_CODES: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED})
 
 
 class Comparison:
@@ -51,14 +51,16 @@ class Comparison:
 
         def compared() -> GtidSplit:
             if state.dialect.is_mariadb:
-                return split_mariadb(executed, had, purged=purged, server_id=state.server_id)
-            return split_mysql(executed, had)
+                return split_mariadb_gtids(executed, had, purged=purged, server_id=state.server_id)
+            return split_mysql_gtids(executed, had)
 
         # Ask the source about the extra transactions, because the relay may be about to receive
         # them from there.
         if compared().own:
             try:
-                with closing(self._account.at(source_of(status), login_seconds=3.0)) as source:
+                with closing(
+                    self._account.at(get_source_address(status), login_seconds=3.0)
+                ) as source:
                     had.update(executed_at(source))
             except ServerError:
                 # Fail only if the relay is running. A stopped relay will not receive those
@@ -70,8 +72,12 @@ class Comparison:
             raise InexactRewindError("it has no transaction in common with the source")
         # Require a new copy, because a replica skips events with its own server id and would never
         # get these transactions back.
-        if lost := gtids_beyond(state, written_by(state.uuid, relayed), split.kept):
-            raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
+        if lost := subtract_known_gtids(
+            state, select_gtids_written_by(state.uuid, relayed), split.kept
+        ):
+            raise InexactRewindError(
+                f"it has lost transactions that it wrote: {abbreviate_gtid_set(lost)}"
+            )
         return split
 
     def check_rows_agree(self) -> None:
@@ -79,7 +85,7 @@ class Comparison:
         InexactRewindError if they differ.
         """
         compared = self._request.compare(self._member.api, ignores_old_source=True)
-        if compared.get("code") in _OTHER_HISTORY:
+        if compared.get("code") in _DIVERGED_HISTORY_CODES:
             raise InexactRewindError(compared["reason"])
 
     def check_history(self, server: Server, state: Facts, split: GtidSplit) -> None:
@@ -88,17 +94,17 @@ class Comparison:
         A server that lost the end of its binary log, or was restored, reuses GTIDs for other rows.
         """
         self.check_rows_agree()
-        runs = list(written_by(state.uuid, split.kept).runs())
+        runs = list(select_gtids_written_by(state.uuid, split.kept).runs())
         if not runs:
             return
         key, tag, _, number = runs[-1]
         last = GtidSet()
         last.add(key, tag, number, number)
         try:
-            written = own_log.written_at(server, split.kept.subtract(last), last)
+            written = own_log.read_transaction_timestamp(server, split.kept.subtract(last), last)
             if written is None or written < (started := server.started()):
                 return
-            (relayed,) = History(self._member.api, self._request.channel).find(
+            (relayed,) = RelayLogClient(self._member.api, self._request.channel).find(
                 [format_gtid(key, tag, number)]
             )
         except AdminApiError:
@@ -106,5 +112,7 @@ class Comparison:
         except KingbusError:
             # Skip the comparison, because the server or the relay has purged this transaction.
             return
-        if time_of(relayed).timestamp() < min(started, written - 1):
-            raise InexactRewindError(f"since its last start it has reused the GTID {short(last)}")
+        if transaction_time(relayed).timestamp() < min(started, written - 1):
+            raise InexactRewindError(
+                f"since its last start it has reused the GTID {abbreviate_gtid_set(last)}"
+            )

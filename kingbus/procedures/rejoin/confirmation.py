@@ -8,24 +8,24 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import GTID_NUMBER, FormatDescription
+from kingbus.binlog.events import GTID_NUMBER_OFFSET, FormatDescription
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
 from kingbus.binlog.mariadb import commit_id_of
 from kingbus.servers.facts import Facts
-from kingbus.servers.semi_sync import TIMEOUT_SECONDS_MIN
+from kingbus.servers.semi_sync import SAFE_TIMEOUT_SECONDS_MIN
 
-GTID_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
-SKEW_SECONDS: Final = 2
+GTID_EVENT_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
+CLOCK_SKEW_TOLERANCE_SECONDS: Final = 2
 """The allowed difference between the clocks of a server and the relay."""
-STOP_SECONDS: Final = 2
+BLOCKED_COMMIT_WINDOW_SECONDS: Final = 2
 """The longest plausible time between the first commit that waits for semi-sync and the last commit
 that still reaches the binary log.
 """
-GROUPS_MAX: Final = 2
+BLOCKED_COMMIT_GROUPS_MAX: Final = 2
 """How many commit groups MariaDB logs while semi-sync blocks: the waiting group and one more. A
 fence can release a third.
 """
-_CLOCK: Final = struct.Struct("<9xqq")
+_LOGICAL_CLOCK_STRUCT: Final = struct.Struct("<9xqq")
 """The layout of `last_committed` and `sequence_number`, which follow the transaction number in
 MySQL's GTID event.
 """
@@ -79,25 +79,28 @@ class ServerRunCollector:
         elif header.type == EventType.STOP:
             self.all[-1].was_shut_down = True
         elif is_own and not self.all[-1].went_on:
-            self._take_own(self.all[-1], header, event)
+            self._add_unreplicated_event(self.all[-1], header, event)
         self._previous_type = header.type
 
-    def _take_own(self, run: ServerRun, header: EventHeader, event: bytes) -> None:
-        if header.type in GTID_TYPES:
+    def _add_unreplicated_event(self, run: ServerRun, header: EventHeader, event: bytes) -> None:
+        if header.type in GTID_EVENT_TYPES:
             run.times.add(header.timestamp)
         if header.type == EventType.GTID_MARIADB:
             group = commit_id_of(event)
             if not group or group != self._group:
                 run.groups += 1
             self._group = group
-        elif header.type == EventType.GTID and len(event) >= GTID_NUMBER + _CLOCK.size:
-            last_committed, number = _CLOCK.unpack_from(event, GTID_NUMBER)
+        elif (
+            header.type == EventType.GTID
+            and len(event) >= GTID_NUMBER_OFFSET + _LOGICAL_CLOCK_STRUCT.size
+        ):
+            last_committed, number = _LOGICAL_CLOCK_STRUCT.unpack_from(event, GTID_NUMBER_OFFSET)
             self._first_number = self._first_number or number
             run.may_have_gone_on |= last_committed >= self._first_number
             # Until the first commit after a start has ended, MySQL logs each commit as following
             # the previous one, so that is no proof.
             run.went_on = run.may_have_gone_on and run.was_relayed
-        elif header.type == EventType.QUERY and self._previous_type in GTID_TYPES:
+        elif header.type == EventType.QUERY and self._previous_type in GTID_EVENT_TYPES:
             session = event[HEADER_BYTES : HEADER_BYTES + 4]
             run.went_on = session in self._sessions
             self._sessions.add(session)
@@ -115,7 +118,7 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
     waits = (
         semi_sync is not None
         and semi_sync.holds_commits
-        and semi_sync.timeout_seconds >= TIMEOUT_SECONDS_MIN
+        and semi_sync.timeout_seconds >= SAFE_TIMEOUT_SECONDS_MIN
     )
     went_on = "it went on committing, so semi-sync was off or had timed out"
     if not lost_at:
@@ -123,18 +126,24 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
     for run in (each for each in earlier if each.times):
         if run.was_shut_down:
             yield "it was shut down, which confirms the commits that wait"
-        if not run.was_relayed or max(run.times) > lost_at + SKEW_SECONDS:
+        if not run.was_relayed or max(run.times) > lost_at + CLOCK_SKEW_TOLERANCE_SECONDS:
             yield "it committed these transactions while the relay did not see semi-sync on there"
-        if run.went_on or run.groups > GROUPS_MAX or max(run.times) - min(run.times) > STOP_SECONDS:
+        if (
+            run.went_on
+            or run.groups > BLOCKED_COMMIT_GROUPS_MAX
+            or max(run.times) - min(run.times) > BLOCKED_COMMIT_WINDOW_SECONDS
+        ):
             yield went_on
-    if present.went_on or present.groups > GROUPS_MAX + 1:
+    if present.went_on or present.groups > BLOCKED_COMMIT_GROUPS_MAX + 1:
         yield went_on
     # A server without SET PERSIST forgets semi-sync at a restart, so its current setting says
     # nothing about earlier runs.
     if not waits and (present.times or facts.dialect.can_persist):
         yield "its semi-sync is off, or can time out"
     if present.times and not present.was_relayed and semi_sync is not None:
-        if facts.may_have_switched and (facts.started < lost_at or present.may_have_gone_on):
+        if facts.may_have_toggled_semi_sync and (
+            facts.started < lost_at or present.may_have_gone_on
+        ):
             yield "it restarted, and semi-sync may have been switched on only later"
         if semi_sync.clients:
             yield "another replica acknowledges its commits"

@@ -16,12 +16,12 @@ from kingbus.binlog.events import FormatDescription, Gtid
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.header import FILE_MAGIC, EventHeader
 from kingbus.binlog.mariadb import MariaDBGtid
-from kingbus.binlog.mariadb_gtid import key_of
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.durable_files import sync_directory
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.rejoin.confirmation import GTID_TYPES, ServerRunCollector
+from kingbus.procedures.rejoin.confirmation import GTID_EVENT_TYPES, ServerRunCollector
 from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.servers.server import Server
 
@@ -56,8 +56,11 @@ def read(server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]) ->
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
     found = UnreplicatedLog(file=directory / f"rejoin-{name}.part", mistake=Mistake(spool))
-    with _write_atomically(found) as saved, closing(server.own_events(split.kept)) as events:
-        reader = _OwnLogReader(found, split.own, saved)
+    with (
+        _write_atomically(found) as saved,
+        closing(server.stream_binlog_events(split.kept)) as events,
+    ):
+        reader = _UnreplicatedEventReader(found, split.own, saved)
         for event in events:
             reader.take(event)
         found.file = directory / f"rejoin-{name}-{reader.digest.hexdigest()[:12]}.binlog"
@@ -70,23 +73,23 @@ def read(server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]) ->
     return found
 
 
-def written_at(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
+def read_transaction_timestamp(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
     """Return when the server logged the transaction `wanted`, or None if that is not the first
     transaction after the set `skipped`.
     """
     crc_bytes = 0
-    with closing(server.own_events(skipped)) as events:
+    with closing(server.stream_binlog_events(skipped)) as events:
         for event in events:
             header = EventHeader.decode(event)
             if header.type == EventType.FORMAT_DESCRIPTION:
                 crc_bytes = FormatDescription.decode(event).crc_bytes
-            elif header.type in GTID_TYPES:
-                is_wanted = wanted.contains_gtid(*_gtid_of(event, header, crc_bytes))
+            elif header.type in GTID_EVENT_TYPES:
+                is_wanted = wanted.contains_gtid(*_decode_gtid(event, header, crc_bytes))
                 return header.timestamp if is_wanted else None
     return None
 
 
-class _OwnLogReader:
+class _UnreplicatedEventReader:
     def __init__(self, found: UnreplicatedLog, own: GtidSet, saved: IO[bytes]) -> None:
         self.digest = sha256()
         self._found = found
@@ -101,15 +104,15 @@ class _OwnLogReader:
         found, header = self._found, EventHeader.decode(event)
         if header.type == EventType.FORMAT_DESCRIPTION:
             self._description, self._crc_bytes = event, FormatDescription.decode(event).crc_bytes
-        elif header.type in GTID_TYPES:
-            self._begin(_gtid_of(event, header, self._crc_bytes))
+        elif header.type in GTID_EVENT_TYPES:
+            self._begin_transaction(_decode_gtid(event, header, self._crc_bytes))
         # End the current transaction at a heartbeat, which this dump sends in place of skipped
         # transactions.
         elif header.type in HEARTBEAT_TYPES:
             self._is_own = False
         found.runs.take(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
-            self._refuse("it has applied transactions of the source after its own")
+            self._mark_as_not_undoable("it has applied transactions of the source after its own")
         if not self._is_own or header.type in _FILE_LEVEL_EVENTS:
             return
         self._saved.write(self._description + event)
@@ -119,24 +122,24 @@ class _OwnLogReader:
             if not found.inexact:
                 found.mistake.take(event)
         except (RefusedError, MalformedEventError) as error:
-            self._refuse(str(error))
+            self._mark_as_not_undoable(str(error))
         if header.type == EventType.XA_PREPARE or found.mistake.has_xa:
-            self._refuse("one of them prepares or ends an XA transaction")
+            self._mark_as_not_undoable("one of them prepares or ends an XA transaction")
 
-    def _begin(self, gtid: tuple[bytes, str, int]) -> None:
+    def _begin_transaction(self, gtid: tuple[bytes, str, int]) -> None:
         self._is_own = self._own.contains_gtid(*gtid)
         if self._is_own:
             self._found.gtids.add(*gtid, gtid[2])
             self._found.mistake.begin(format_gtid(*gtid), has_checksums=bool(self._crc_bytes))
 
-    def _refuse(self, why: str) -> None:
+    def _mark_as_not_undoable(self, why: str) -> None:
         self._found.inexact = self._found.inexact or why
 
 
-def _gtid_of(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[bytes, str, int]:
+def _decode_gtid(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[bytes, str, int]:
     if header.type == EventType.GTID_MARIADB:
         found = MariaDBGtid.decode(event)
-        return key_of(found.domain, found.server), "", found.sequence
+        return make_domain_server_key(found.domain, found.server), "", found.sequence
     gtid = Gtid.decode(event, crc_bytes=crc_bytes)
     return gtid.uuid, gtid.tag, gtid.number
 

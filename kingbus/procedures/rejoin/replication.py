@@ -10,23 +10,28 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
-from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.procedures.loop import DeadlinePassedError, Loop
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared import relay_users, statements
-from kingbus.procedures.shared.channels import Origin, duplicates_of, free_name, main_channel
+from kingbus.procedures.shared.channels import (
+    Origin,
+    choose_channel_for_source,
+    choose_unused_channel_name,
+    find_duplicate_channels,
+)
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import is_temporary
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.upstreams import channels_at, history_of
+from kingbus.procedures.shared.upstreams import build_source_history, classify_replication_channels
 from kingbus.security.secrets import Secret
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account, Server
 
-WAIT_SECONDS: Final = 60.0
-_PURGED: Final = re.compile("purged|Could not find GTID state")
+REPLICATION_START_WAIT_SECONDS: Final = 60.0
+_PURGED_GTIDS_ERROR_PATTERN: Final = re.compile("purged|Could not find GTID state")
 """Matches the error text with which a source refuses a replica that needs purged GTIDs. The text is
 needed because temporary refusals have the same error number.
 """
@@ -72,30 +77,30 @@ class Replication:
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
         server.perform(statements.detach_statements(state.dialect, temporary))
-        history = history_of(relay, relay.executed)
-        channels = channels_at(server, state, self._account, history)
+        history = build_source_history(relay, relay.executed)
+        channels = classify_replication_channels(server, state, self._account, history)
         # Ignore stopped channels of unknown origin, so that a former source's leftovers do not keep
         # a guard from making it a replica.
         counted = [e for e in channels if e.origin is not Origin.UNKNOWN or not e.link.is_stopped]
-        kept = main_channel(state, counted)
+        kept = choose_channel_for_source(state, counted)
         if replaces:
-            duplicates = duplicates_of(kept, state, channels, history)
+            duplicates = find_duplicate_channels(kept, state, channels, history)
             server.perform(
                 statements.detach_statements(state.dialect, [e.link.name for e in duplicates])
             )
         self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
         stays = {Origin.RELAY} if replaces else {Origin.RELAY, Origin.SOURCE}
-        name = kept.link.name if kept else free_name(state, channels)
+        name = kept.link.name if kept else choose_unused_channel_name(state, channels)
         if kept is None or kept.origin not in stays or tls:
-            self._set_up(server, name)
+            self._point_channel_at_relay(server, name)
         else:
             if all(each.link.is_stopped for each in channels):
                 self._set_gtid_position(server, state)
             server.ask(statements.start(state.dialect, name))
         turn = partial(self._poll_replication, server, name, state, relay.executed)
         try:
-            Loop(self._member, WAIT_SECONDS, self._report, quiet=5.0).run(turn)
-        except TimeIsOverError as error:
+            Loop(self._member, REPLICATION_START_WAIT_SECONDS, self._report, quiet=5.0).run(turn)
+        except DeadlinePassedError as error:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
     def _poll_replication(
@@ -114,10 +119,10 @@ class Replication:
             # Switch TLS on, because the relay requires it and no TLS settings were recorded for
             # this server.
             self.tls = {"SSL": "1"}
-            self._set_up(server, name)
+            self._point_channel_at_relay(server, name)
         elif is_broken and is_ours and not self._is_set_up:
-            self._set_up(server, name)
-        elif link.is_dump_refused and _PURGED.search(link.receive_error.text):
+            self._point_channel_at_relay(server, name)
+        elif link.is_dump_refused and _PURGED_GTIDS_ERROR_PATTERN.search(link.receive_error.text):
             raise InexactRewindError(f"the relay cannot serve it: {link.receive_error}")
         elif error := link.apply_error or (link.receives == "No" and link.receive_error):
             raise KingbusError(f"{server.address} does not replicate: {error}")
@@ -127,7 +132,7 @@ class Replication:
             return None if has_all or is_applying else "it has applied nothing yet"
         return str(link.receive_error) or "the replica is still connecting"
 
-    def _set_up(self, server: Server, name: str) -> None:
+    def _point_channel_at_relay(self, server: Server, name: str) -> None:
         """Point a channel at the relay, creating it if necessary. An existing channel keeps its
         delay and filters.
         """
@@ -144,7 +149,9 @@ class Replication:
             user, password = self._user[0], self._user[1].reveal()
         else:
             user, password = self._relay.create_user(
-                relay_users.REPLICA, state.server_id, otherwise=relay_users.NAME_ONE
+                relay_users.REPLICA_USER_PREFIX,
+                state.server_id,
+                otherwise=relay_users.REPLICA_USER_OPTION_HINT,
             )
         existing = [link for link in state.links if link.name == name]
         server.perform(statements.stop_statements(dialect, existing))

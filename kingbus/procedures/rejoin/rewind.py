@@ -19,23 +19,35 @@ from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.rejoin.sets import GtidSplit, binlog_state, is_untouched
+from kingbus.procedures.rejoin.sets import (
+    GtidSplit,
+    format_gtid_binlog_state,
+    has_no_writes_since_rewind,
+)
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.undo.plans import UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.runner import Undo
-from kingbus.procedures.undo.session import DUPLICATE, NO_PARENT, Session
+from kingbus.procedures.undo.session import (
+    DUPLICATE_KEY_ERROR_CODES,
+    MISSING_PARENT_ERROR_CODES,
+    Session,
+)
 from kingbus.rows.errors import InexactError
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.server import Account, Server
 
-SCHEMA: Final = "kingbus_rewind"
-_PENDING_TABLE: Final = f"{SCHEMA}.pending"
-_SLOW_SECONDS_MAX: Final = 600.0
+REWIND_SCHEMA_NAME: Final = "kingbus_rewind"
+_PENDING_REWIND_TABLE: Final = f"{REWIND_SCHEMA_NAME}.pending"
+_SLOW_STATEMENT_SECONDS_MAX: Final = 600.0
 _HAS_CHILD, _NO_DEFINER, _SIGNAL, _CHECKS = 1451, 1449, 1644, (3819, 4025)
-_FORBIDDEN_ROWS: Final = DUPLICATE | NO_PARENT | {_HAS_CHILD, _NO_DEFINER, _SIGNAL, *_CHECKS}
+_ROW_REJECTED_ERROR_CODES: Final = (
+    DUPLICATE_KEY_ERROR_CODES
+    | MISSING_PARENT_ERROR_CODES
+    | {_HAS_CHILD, _NO_DEFINER, _SIGNAL, *_CHECKS}
+)
 """The error codes with which a constraint or trigger rejects a row, so that a retry would not
 help.
 """
@@ -43,7 +55,7 @@ help.
 
 def is_pending(server: Server) -> bool:
     """Return whether a rewind has begun at this server and has not finished."""
-    return (SCHEMA,) in server.rows("SHOW DATABASES")
+    return (REWIND_SCHEMA_NAME,) in server.rows("SHOW DATABASES")
 
 
 def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake) -> int:
@@ -53,21 +65,21 @@ def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake)
     The server is read-only before and after. Raises InexactRewindError and ServerError.
     """
     sets = f"{quoted(str(split.kept))}, {quoted(str(split.own))}"
-    note = f"INSERT INTO {_PENDING_TABLE} VALUES (1, {sets})"  # noqa: S608
+    note = f"INSERT INTO {_PENDING_REWIND_TABLE} VALUES (1, {sets})"  # noqa: S608
     report = UndoReport(target=old.address)
     with alone(old) as server:
-        server.ask(f"CREATE DATABASE IF NOT EXISTS {SCHEMA}")
+        server.ask(f"CREATE DATABASE IF NOT EXISTS {REWIND_SCHEMA_NAME}")
         server.ask(
-            f"CREATE TABLE IF NOT EXISTS {_PENDING_TABLE}"
+            f"CREATE TABLE IF NOT EXISTS {_PENDING_REWIND_TABLE}"
             " (id INT PRIMARY KEY, kept LONGTEXT, own LONGTEXT) ENGINE = InnoDB"
         )
         try:
-            _undo(account, mistake, note, report)
+            _undo_row_changes(account, mistake, note, report)
         except KingbusError:
             if report.applied is False:
                 # Ignore a failure to drop the bookkeeping schema, because the next run drops it.
                 with suppress(ServerError):
-                    server.ask(f"DROP DATABASE {SCHEMA}")
+                    server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             raise
         # Store the pending GTID reset separately, because the row changes cancelled each other out
         # and no undo transaction ran.
@@ -84,17 +96,17 @@ def finish(old: OldSource) -> bool:
     """
     with alone(old) as server:
         # FOR UPDATE waits for any commit that the interrupted command has already sent.
-        read = f"SELECT kept, own FROM {_PENDING_TABLE} FOR UPDATE"  # noqa: S608
-        has_table = server.rows(f"SHOW TABLES FROM {SCHEMA}")
-        if not (has_table and (notes := server.rows(read, seconds=_SLOW_SECONDS_MAX))):
-            server.ask(f"DROP DATABASE {SCHEMA}")
+        read = f"SELECT kept, own FROM {_PENDING_REWIND_TABLE} FOR UPDATE"  # noqa: S608
+        has_table = server.rows(f"SHOW TABLES FROM {REWIND_SCHEMA_NAME}")
+        if not (has_table and (notes := server.rows(read, seconds=_SLOW_STATEMENT_SECONDS_MAX))):
+            server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             return False
         kept, own = map(GtidSet.parse, notes[0])
         _reset_gtids(old, GtidSplit(kept=kept, own=own))
     return True
 
 
-def let_sessions_write(old: OldSource) -> None:
+def clear_global_tx_read_only(old: OldSource) -> None:
     """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. Call this only after
     `shut` has made the server read-only.
 
@@ -107,10 +119,10 @@ def let_sessions_write(old: OldSource) -> None:
     if int(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0]):
         server.ask("SET GLOBAL TRANSACTION READ WRITE")
         if not dialect.is_mariadb:
-            old.end_sessions()
+            old.kill_other_sessions()
 
 
-def _undo(account: Account, mistake: Mistake, note: str, report: UndoReport) -> None:
+def _undo_row_changes(account: Account, mistake: Mistake, note: str, report: UndoReport) -> None:
     options = UndoOptions(
         selection=Selection(),
         applies=True,
@@ -123,12 +135,12 @@ def _undo(account: Account, mistake: Mistake, note: str, report: UndoReport) -> 
     try:
         with closing(session), closing(Undo(session, options, report)) as undo:
             session.run("SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE")
-            undo.prepare_last(mistake)
+            undo.prepare_last_transactions(mistake)
             undo.run(lambda **_: None)
     except (RefusedError, InexactError, MalformedEventError) as error:
         raise InexactRewindError(str(error)) from error
     except ServerRefusedError as error:
-        if error.code in _FORBIDDEN_ROWS:
+        if error.code in _ROW_REJECTED_ERROR_CODES:
             raise InexactRewindError(f"it does not take its former rows: {error}") from error
         raise
     except (OSError, sqlite3.Error) as error:
@@ -146,21 +158,21 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     server, kept = old.server, split.kept
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
-    if not is_untouched(split, logged, is_mariadb=dialect.is_mariadb):
+    if not has_no_writes_since_rewind(split, logged, is_mariadb=dialect.is_mariadb):
         raise InexactRewindError("it has been written to during a rewind")
-    server.ask(dialect.forget, seconds=_SLOW_SECONDS_MAX)
+    server.ask(dialect.forget, seconds=_SLOW_STATEMENT_SECONDS_MAX)
     old.unlock()
     if not dialect.is_mariadb:
         server.ask("SET GLOBAL super_read_only = OFF")
     # Clear the stored GTIDs: the server's next commit reuses the first removed GTID, and must not
     # be mistaken for the removed transaction.
-    server.ask(f"UPDATE {_PENDING_TABLE} SET own = ''")  # noqa: S608
+    server.ask(f"UPDATE {_PENDING_REWIND_TABLE} SET own = ''")  # noqa: S608
     if dialect.is_mariadb:
-        server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(binlog_state(kept))}")
+        server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(format_gtid_binlog_state(kept))}")
         server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(Position.of(kept)))}")
     else:
         server.ask(f"SET GLOBAL gtid_purged = {quoted(str(kept))}")
-    server.ask(f"DROP DATABASE {SCHEMA}")
+    server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
 
 
 @contextmanager
@@ -174,10 +186,10 @@ def alone(old: OldSource) -> Iterator[Server]:
     state = old.shut()
     server = old.server
     if state.runs_events:
-        server.ask(statements.scheduler("OFF"))
+        server.ask(statements.set_event_scheduler_statement("OFF"))
     server.ask("SET GLOBAL TRANSACTION READ ONLY")
     try:
-        old.end_sessions()
+        old.kill_other_sessions()
         old.unlock()
         if statements.is_super_read_only(state):
             server.ask("SET GLOBAL super_read_only = OFF")
@@ -189,6 +201,6 @@ def alone(old: OldSource) -> Iterator[Server]:
         # On MySQL, lift the read-only transaction default, because `super_read_only` blocks writers
         # again.
         if not state.dialect.is_mariadb:
-            let_sessions_write(old)
+            clear_global_tx_read_only(old)
         if state.runs_events:
-            old.server.ask(statements.scheduler("ON"))
+            old.server.ask(statements.set_event_scheduler_statement("ON"))

@@ -3,14 +3,14 @@
 from typing import Final
 
 from kingbus.procedures.shared import rights
-from kingbus.servers.privileges import CONTROL_REPLICATION, Needs, PrivilegeNeed
+from kingbus.servers.privileges import REPLICATION_ADMIN_PRIVILEGES, PrivilegeNeed, PrivilegeNeeds
 
-ALWAYS: Final[Needs] = (
+REQUIRED_PRIVILEGES: Final[PrivilegeNeeds] = (
     *rights.FENCE,
-    *CONTROL_REPLICATION,
+    *REPLICATION_ADMIN_PRIVILEGES,
     PrivilegeNeed(purpose="read its binary log", both=("REPLICATION SLAVE",)),
 )
-REWIND: Final[Needs] = (
+REWIND_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="take transactions back",
         both=(
@@ -22,4 +22,6 @@ REWIND: Final[Needs] = (
     ),
     PrivilegeNeed(purpose="end the other sessions meanwhile", both=("PROCESS",)),
 )
-SOMETIMES: Final = REWIND + rights.END_SESSIONS + rights.MOVE_EVENTS
+OPTIONAL_PRIVILEGES: Final = (
+    REWIND_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES + rights.MOVE_EVENTS_PRIVILEGES
+)

@@ -38,28 +38,34 @@ from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.rights import check
-from kingbus.procedures.shared.sets import short
-from kingbus.procedures.undo.reports import rows_text
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
+from kingbus.procedures.undo.reports import format_row_count
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import suspect_obstacle
-from kingbus.state.choice import written_by_others
-from kingbus.state.instances import REPLICA, SEEDING, Instance
-from kingbus.texts import add_command, counted, plain, seed_command, shell_word
+from kingbus.source.choice.fitness import describe_possible_row_loss
+from kingbus.state.choice import count_gtids_of_other_servers
+from kingbus.state.instances import ROLE_REPLICA, ROLE_SEEDING, Instance
+from kingbus.texts import (
+    counted,
+    escape_and_truncate,
+    instance_add_command,
+    instance_seed_command,
+    quote_shell_word,
+)
 
 __all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "isolate"]
 
-LOCK: Final = "kingbus_rejoin"
-IDLE_SECONDS: Final = 6 * 3600
+REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
+LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
 """The `wait_timeout` of the session that holds the lock, which is idle during an undo."""
-LOCK_SECONDS_MAX: Final = 8
-STOP_SECONDS_MAX: Final = 120.0
-NOTE_SECONDS_MAX: Final = 3.0
-_TABLES_MAX: Final = 20
+LOCK_WAIT_SECONDS_MAX: Final = 8
+STOP_REPLICA_SECONDS_MAX: Final = 120.0
+JOURNAL_REQUEST_SECONDS_MAX: Final = 3.0
+_REPORTED_TABLES_MAX: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +111,7 @@ def fence(
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
         lock(old.server)
         _fence_persistently(old)
-        for note in _retire_events(old.server, state):
+        for note in _stop_mariadb_scheduled_events(old.server, state):
             report(f"note: {note}")
 
 
@@ -121,10 +127,12 @@ def isolate(
         lock(server, waits=True)
         # Switch semi-sync off first, because an applier that waits for an acknowledgement cannot
         # be stopped.
-        server.perform(statements.switching_off(_fence_persistently(old)))
-        rewind.let_sessions_write(old)
+        server.perform(statements.disable_semi_sync_statements(_fence_persistently(old)))
+        rewind.clear_global_tx_read_only(old)
         names = [link.name for link in state.links]
-        server.perform(statements.detach_statements(state.dialect, names), seconds=STOP_SECONDS_MAX)
+        server.perform(
+            statements.detach_statements(state.dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
+        )
         if not state.dialect.is_mariadb:
             # Reset replication in any case, because a cloned channel that failed to load is not
             # listed.
@@ -139,7 +147,7 @@ def _read_expected_server(server: Server, identity: str) -> Facts:
     if identity and state.uuid != identity:
         raise UnexpectedServerError(
             f"{server.address} is the server {state.uuid}, not {identity}. Nothing was changed",
-            hint=f"if it has the source's data: {add_command(server.address)}",
+            hint=f"if it has the source's data: {instance_add_command(server.address)}",
         )
     return state
 
@@ -148,9 +156,9 @@ def lock(server: Server, *, waits: bool = False) -> None:
     """Take the rejoin lock at the server, because two commands or guards working there would kill
     each other's sessions.
     """
-    if not server.holds(LOCK, seconds=LOCK_SECONDS_MAX if waits else 0):
+    if not server.holds(REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0):
         raise ConcurrentPromotionError(f"another command or a guard is at work at {server.address}")
-    server.ask(f"SET SESSION wait_timeout = {IDLE_SECONDS}")
+    server.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_IDLE_SECONDS}")
 
 
 def _fence_persistently(old: OldSource) -> Facts:
@@ -162,11 +170,11 @@ def _fence_persistently(old: OldSource) -> Facts:
     return state
 
 
-def _retire_events(server: Server, before: Facts) -> list[str]:
+def _stop_mariadb_scheduled_events(server: Server, before: Facts) -> list[str]:
     """Keep scheduled events from running at a former MariaDB source. Returns notes."""
     if not before.dialect.is_mariadb:
         return []
-    return list(events.retire(server, look(server), was_on=before.runs_events))
+    return list(events.stop_events_at_old_source(server, look(server), was_on=before.runs_events))
 
 
 def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> RebuildError:
@@ -174,7 +182,7 @@ def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> Rebu
     that as its hint.
     """
     why = f"{options.address} has to be rebuilt: {reason}"
-    command = seed_command(options.address, options.account.user)
+    command = instance_seed_command(options.address, options.account.user)
     if not dialect.can_clone:
         command += " --with COMMAND"
         why += ". It needs a COMMAND that copies, such as conf/seed-mariadb.sh"
@@ -231,27 +239,27 @@ class Rejoin:
         Raises KingbusErrors, among them OwnTransactionsError and RebuildError.
         """
         options, api = self._options, self._member.api
-        entry = roles.entry_at(self._member, options.channel, self._address)
+        entry = roles.fetch_instance_by_address(self._member, options.channel, self._address)
         with closing(self._old):
             identity = "" if options.adds else options.identity or entry.identity
             state = _read_expected_server(self._server, identity)
-            is_replica = bool(identity) and entry.role == REPLICA and not entry.awaits_rejoin
+            is_replica = bool(identity) and entry.role == ROLE_REPLICA and not entry.awaits_rejoin
             self._keeps_own = is_replica and not (entry.may_promote or options.rewinds)
             self._replication.keeps_position = self._keeps_own
             lock(self._server, waits=options.adds)
             status = api.get_binlog_syncer_status(channel=options.channel)
             roles.check_not_source(status, state)
-            roles.check_not_in_group(state)
-            check(state, rights.ALWAYS)
+            roles.check_not_in_replication_group(state)
+            check(state, rights.REQUIRED_PRIVILEGES)
             if options.adds:
-                roles.check_newcomer(
+                roles.check_new_replica_can_join(
                     self._member, options.channel, options.account, self._server, state
                 )
             try:
                 # Check before making the server read-only, which would abort a running import.
                 self._check_copy_is_complete(entry, state)
-                self._make_equal(state)
-                self._attach(entry, state)
+                self._fence_and_remove_extra_gtids(state)
+                self._attach_server_to_relay(entry, state)
             except InexactRewindError as error:
                 raise rebuild_error(options, state.dialect, str(error)) from error
             if options.adds or entry.identity:
@@ -261,7 +269,7 @@ class Rejoin:
 
     def _check_copy_is_complete(self, entry: Instance, state: Facts) -> None:
         """Refuse a server that may have only a part of a copy, which its GTIDs would not show."""
-        if entry.role == SEEDING and not self._options.is_seeded:
+        if entry.role == ROLE_SEEDING and not self._options.is_seeded:
             raise InexactRewindError("a copy to it has begun, and has not ended")
         if state.loading:
             raise KingbusError(f"{self._address}: {state.loading}", hint="wait until it has ended")
@@ -300,48 +308,50 @@ class Rejoin:
             if self._options.adds or error.status != HTTPStatus.SERVICE_UNAVAILABLE:
                 raise
 
-    def _make_equal(self, before: Facts) -> None:
+    def _fence_and_remove_extra_gtids(self, before: Facts) -> None:
         """Make the server read-only, and rewind or refuse any transactions that only it has."""
         if not (self._options.rewinds or self._keeps_own):
             self._refuse_own_transactions(before)
         state = _fence_persistently(self._old)
         # Report the restart now, because a rewind removes the binlog files that show a crash.
-        self._report_sighting(state)
+        self._report_restart_to_relay(state)
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
                 f"an administrator was writing at {self._address}, which read_only does not prevent"
             )
         if self._options.rewinds:
             if rewind.is_pending(self._server):
-                check(state, rights.REWIND)
+                check(state, rights.REWIND_PRIVILEGES)
                 if rewind.finish(self._old):
                     self._report(f"finished an interrupted rewind at {self._address}")
-            if (split := self._split(state)).own:
-                self._rewind(before, split)
+            if (split := self._find_unreplicated_gtids(state)).own:
+                self._undo_unreplicated_changes(before, split)
 
-    def _report_sighting(self, state: Facts) -> None:
+    def _report_restart_to_relay(self, state: Facts) -> None:
         """Report the server's last restart to the relay, and warn if a crash may have cost the
         server rows.
         """
-        suspect = sightings.report_start(self._member, self._options.channel, self._server, state)
+        suspect = sightings.report_server_start(
+            self._member, self._options.channel, self._server, state
+        )
         if suspect and not self._options.is_seeded:
             entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
-            _, reason, hint = suspect_obstacle(entry)
+            _, reason, hint = describe_possible_row_loss(entry)
             self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
 
-    def _attach(self, entry: Instance, before: Facts) -> None:
+    def _attach_server_to_relay(self, entry: Instance, before: Facts) -> None:
         # Until now, MariaDB's administrators may have written, and their commits may be waiting for
         # semi-sync.
         state = self._old.shut()
         self._check_no_own_transactions(state)
         # Switch semi-sync off, and remove its persisted settings too.
-        self._server.perform(statements.switching_off(state))
+        self._server.perform(statements.disable_semi_sync_statements(state))
         self._old.unlock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
             self._report(f"switched semi-sync off at {self._address}")
-        self.notes += _retire_events(self._server, before)
+        self.notes += _stop_mariadb_scheduled_events(self._server, before)
         self._disable_events(state)
-        rewind.let_sessions_write(self._old)
+        rewind.clear_global_tx_read_only(self._old)
         self._replication.start(
             self._server, recorded=entry.tls, tls=self._options.tls, replaces=self._options.adds
         )
@@ -354,7 +364,9 @@ class Rejoin:
 
         MySQL would run them whenever `super_read_only` is off for a moment.
         """
-        schedule = None if state.dialect.is_mariadb else events.schedule_at(self._server, state)
+        schedule = (
+            None if state.dialect.is_mariadb else events.read_scheduled_events(self._server, state)
+        )
         if schedule is None or not schedule.events:
             return
         with rewind.alone(self._old) as server:
@@ -363,7 +375,7 @@ class Rejoin:
         if not failures:
             self._report(f"disabled at {self._address}: the events {events.named(schedule.events)}")
 
-    def _split(self, state: Facts) -> GtidSplit:
+    def _find_unreplicated_gtids(self, state: Facts) -> GtidSplit:
         split = self._comparison.split(self._server, state)
         # Skip the history check for a fresh copy, because the relay may still remember the server's
         # history from before the copy.
@@ -374,7 +386,8 @@ class Rejoin:
     def _check_no_own_transactions(self, state: Facts) -> None:
         if not self._keeps_own and (own := self._comparison.split(self._server, state).own):
             raise OwnTransactionsError(
-                f"{self._address} is read-only now, but has just been written to: {short(own)}",
+                f"{self._address} is read-only now, but has just been "
+                f"written to: {abbreviate_gtid_set(own)}",
                 hint=f"take that back there: {self._again} --rewind",
             )
 
@@ -384,11 +397,11 @@ class Rejoin:
                 f"a rewind of {self._address} was interrupted",
                 hint=f"finish it: {self._again} --rewind",
             )
-        if not (split := self._split(state)).own:
+        if not (split := self._find_unreplicated_gtids(state)).own:
             return
         with suppress(ServerError), tempfile.TemporaryFile() as spool:
             log = own_log.read(self._server, split, self._options.save_to, spool)
-            self._show(log, split)
+            self._report_unreplicated_changes(log, split)
             if log.inexact and self._options.adds:
                 raise InexactRewindError(log.inexact)
         hint = f"take them back there: {self._again} --rewind"
@@ -396,65 +409,69 @@ class Rejoin:
             stop = self._options.account.command("fence", self._address)
             hint += f"; or only stop its writes: {stop}"
         raise OwnTransactionsError(
-            f"{self._address} has transactions that no replica has: {short(split.own)}. "
+            f"{self._address} has transactions that no replica "
+            f"has: {abbreviate_gtid_set(split.own)}. "
             "Nothing was changed",
             hint=hint,
         )
 
-    def _show(self, log: UnreplicatedLog, split: GtidSplit) -> None:
-        self._report(f"only {self._address} has {short(split.own)}")
+    def _report_unreplicated_changes(self, log: UnreplicatedLog, split: GtidSplit) -> None:
+        self._report(f"only {self._address} has {abbreviate_gtid_set(split.own)}")
         # Give the counts as lower bounds if reading stopped at a transaction that cannot be undone.
         least = "at least " if log.inexact else ""
-        for table, use in list(log.mistake.uses.items())[:_TABLES_MAX]:
+        for table, use in list(log.mistake.uses.items())[:_REPORTED_TABLES_MAX]:
             count = least + counted(len(use.gtids), "transaction")
-            self._report(f"  {plain(str(table), 140)}: {', '.join(sorted(use.kinds))} in {count}")
+            self._report(
+                f"  {escape_and_truncate(str(table), 140)}: "
+                f"{', '.join(sorted(use.kinds))} in {count}"
+            )
         if log.inexact:
             self._report(f"  they cannot be taken back: {log.inexact}")
         reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
-        self._report(f"saved them; to see their rows: {reader} -v {shell_word(log.file)}")
+        self._report(f"saved them; to see their rows: {reader} -v {quote_shell_word(log.file)}")
 
-    def _rewind(self, before: Facts, split: GtidSplit) -> None:
-        check(look(self._server), rights.REWIND)
+    def _undo_unreplicated_changes(self, before: Facts, split: GtidSplit) -> None:
+        check(look(self._server), rights.REWIND_PRIVILEGES)
         if running := [link for link in before.links if not link.is_stopped]:
             self._server.perform(statements.stop_statements(before.dialect, running))
-            split = self._split(before)
+            split = self._find_unreplicated_gtids(before)
         with tempfile.TemporaryFile() as spool:
             try:
                 log = own_log.read(self._server, split, self._options.save_to, spool)
             except ServerRefusedError as error:
                 raise InexactRewindError(f"its binary log cannot be read: {error}") from error
-            self._show(log, split)
+            self._report_unreplicated_changes(log, split)
             if self._options.only_unconfirmed:
-                self._check_unconfirmed(log, before)
+                self._check_no_commit_was_confirmed(log, before)
             if log.inexact:
                 raise InexactRewindError(log.inexact)
             rows = rewind.rewind(self._options.account, self._old, split, log.mistake)
-        self._report(f"took them back at {self._address}: {rows_text(rows)}")
-        self._note_rewind(log, split)
+        self._report(f"took them back at {self._address}: {format_row_count(rows)}")
+        self._record_rewind_in_journal(log, split)
 
-    def _note_rewind(self, log: UnreplicatedLog, split: GtidSplit) -> None:
+    def _record_rewind_in_journal(self, log: UnreplicatedLog, split: GtidSplit) -> None:
         """Record in the cluster's event journal that this server's unreplicated transactions were
         undone. The rejoin continues even if that fails.
         """
         body: Rewound = {
             "address": self._address,
             "transactions": log.gtids.count(),
-            "gtids": plain(str(split.own), 300),
-            "file": plain(str(Path(log.file).absolute()), 300),
+            "gtids": escape_and_truncate(str(split.own), 300),
+            "file": escape_and_truncate(str(Path(log.file).absolute()), 300),
         }
         # Ignore errors, because a node of version 0.4.0 lacks this API route.
         with suppress(AdminApiError):
             self._member.api.put_binlog_syncer_rewound(
-                body, channel=self._options.channel, seconds=NOTE_SECONDS_MAX
+                body, channel=self._options.channel, seconds=JOURNAL_REQUEST_SECONDS_MAX
             )
 
-    def _check_unconfirmed(self, log: UnreplicatedLog, before: Facts) -> None:
+    def _check_no_commit_was_confirmed(self, log: UnreplicatedLog, before: Facts) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         losses = {old["server_uuid"]: old.get("lost_at") for old in status.get("retired", ())}
         lost = losses.get(before.uuid)
         lost_at = datetime.fromisoformat(lost).timestamp() if lost else 0.0
         why = next(confirmation.doubts(log.runs.all, before, lost_at=lost_at), "")
-        if written_by_others(before.uuid, log.gtids):
+        if count_gtids_of_other_servers(before.uuid, log.gtids):
             why = "another server wrote these transactions"
         if why:
             raise MaybeConfirmedError(

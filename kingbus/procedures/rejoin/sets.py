@@ -5,7 +5,7 @@ that only it has. This module does no I/O.
 from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, split_key
+from kingbus.binlog.mariadb_gtid import Position, split_domain_server_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,12 +21,14 @@ class GtidSplit:
     own: GtidSet
 
 
-def split_mysql(executed: GtidSet, had: GtidSet) -> GtidSplit:
+def split_mysql_gtids(executed: GtidSet, had: GtidSet) -> GtidSplit:
     """Split a MySQL server's GTID set. `had` are the GTIDs that the relay and the source have."""
     return GtidSplit(kept=executed.intersect(had), own=executed.subtract(had))
 
 
-def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int) -> GtidSplit:
+def split_mariadb_gtids(
+    state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int
+) -> GtidSplit:
     """Split a MariaDB server's GTIDs. `had` are the GTIDs that the relay and the source have.
 
     `state` has the last sequence number of each server id, and all server ids of a domain share one
@@ -43,7 +45,9 @@ def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: i
             continue
         if last > shared.end_of(key):
             own.add(key, "", shared.end_of(key) + 1, last)
-        elif last > unknown.end_of(key) or (split_key(key)[1] == server_id and key in ends):
+        elif last > unknown.end_of(key) or (
+            split_domain_server_key(key)[1] == server_id and key in ends
+        ):
             # Count the transaction as existing only here, because another server has reused its
             # sequence number.
             own.add(key, "", last, last)
@@ -54,7 +58,7 @@ def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: i
     return GtidSplit(kept=kept, own=own)
 
 
-def is_untouched(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
+def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
     """Return whether the server's GTIDs in `logged` are as a rewind leaves them before or after the
     reset, so that nobody else has written.
     """
@@ -65,9 +69,9 @@ def is_untouched(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool
     return not logged or logged == whole
 
 
-def binlog_state(kept: GtidSet) -> str:
+def format_gtid_binlog_state(kept: GtidSet) -> str:
     """Format `kept` as a value for `gtid_binlog_state`, in which the newest GTID of each domain
     must come last.
     """
-    ends = sorted((last, *split_key(key)) for key, _, _, last in kept.runs())
+    ends = sorted((last, *split_domain_server_key(key)) for key, _, _, last in kept.runs())
     return ",".join(f"{domain}-{server}-{last}" for last, domain, server in ends)

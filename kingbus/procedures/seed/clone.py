@@ -9,16 +9,16 @@ from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.server import Account, Server
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
 COPY_SECONDS_MAX: Final = 7 * 86400.0
-REPORT_SECONDS_MAX: Final = 10.0
+PROGRESS_INTERVAL_SECONDS_MAX: Final = 10.0
 COPY_COMMAND_HINT: Final = (
     "name a command that copies, with --with; for MariaDB see conf/seed-mariadb.sh"
 )
 
-_PLUGIN: Final = {"clone": "mysql_clone.so"}
-_NO_SUPERVISOR: Final = 3707
+_CLONE_PLUGIN_LIBRARY: Final = {"clone": "mysql_clone.so"}
+_ER_RESTART_SERVER_FAILED: Final = 3707
 
 
 def is_running(server: Server) -> bool:
@@ -32,7 +32,7 @@ def _bytes_received(server: Server) -> int:
     return int(server.named("STATUS LIKE 'Bytes_received'")["bytes_received"])
 
 
-def _progress(server: Server, received_before: int) -> str:
+def _describe_clone_progress(server: Server, received_before: int) -> str:
     query = "SELECT SUM(data), SUM(estimate) FROM performance_schema.clone_progress"
     done, total = (float(each or 0) / 1e6 for each in server.rows(query)[0])
     if total:
@@ -48,13 +48,15 @@ def install(
     """Install the clone plugin, or all plugins of the donor `like` if that is given. Return the
     names of the newly installed plugins.
     """
-    wanted, installed = _PLUGIN if like is None else _plugins(like), []
-    for name in sorted(wanted.keys() - _plugins(server).keys()):
+    wanted, installed = _CLONE_PLUGIN_LIBRARY if like is None else _list_active_plugins(like), []
+    for name in sorted(wanted.keys() - _list_active_plugins(server).keys()):
         try:
-            _change_plugin(server, f"INSTALL PLUGIN {sql_name(name)} SONAME {quoted(wanted[name])}")
+            _run_plugin_statement(
+                server, f"INSTALL PLUGIN {quote_sql_identifier(name)} SONAME {quoted(wanted[name])}"
+            )
         except ServerRefusedError:
             # Fail only for the clone plugin, because CLONE itself reports any other missing plugin.
-            if name in _PLUGIN:
+            if name in _CLONE_PLUGIN_LIBRARY:
                 raise
         else:
             installed.append(name)
@@ -63,11 +65,11 @@ def install(
 
 
 def uninstall(server: Server, name: str, report: Callable[[str], None]) -> None:
-    _change_plugin(server, f"UNINSTALL PLUGIN {sql_name(name)}")
+    _run_plugin_statement(server, f"UNINSTALL PLUGIN {quote_sql_identifier(name)}")
     report(f"uninstalled the plugin {name} at {server.address}")
 
 
-def _change_plugin(server: Server, change: str) -> None:
+def _run_plugin_statement(server: Server, change: str) -> None:
     """Run a statement that writes to `mysql.plugin`, which `super_read_only` would prevent."""
     was_sealed = server.rows("SELECT @@GLOBAL.super_read_only")[0][0]
     try:
@@ -102,17 +104,17 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
         cloning = thread.submit(server.ask, statement(donor, account), seconds=COPY_SECONDS_MAX)
         try:
             while not wait([cloning], timeout=pause).done:
-                pause = min(2 * pause, REPORT_SECONDS_MAX)
+                pause = min(2 * pause, PROGRESS_INTERVAL_SECONDS_MAX)
                 with suppress(ServerError):
-                    report(_progress(watcher, before))
+                    report(_describe_clone_progress(watcher, before))
             # Ignore a failure of the last progress report, because the server may be shutting down.
             with suppress(ServerError):
-                report(_progress(watcher, before))
+                report(_describe_clone_progress(watcher, before))
             cloning.result()
         except ServerLostError:
             return False
         except ServerRefusedError as error:
-            if error.code != _NO_SUPERVISOR:
+            if error.code != _ER_RESTART_SERVER_FAILED:
                 raise
             report(f"{server.address} has its copy and shuts down. It has no supervisor: start it")
         finally:
@@ -120,6 +122,6 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
     return True
 
 
-def _plugins(server: Server) -> dict[str, str]:
+def _list_active_plugins(server: Server) -> dict[str, str]:
     rows = server.ask("SHOW PLUGINS")
     return {e["Name"]: e["Library"] for e in rows if e["Library"] and e["Status"] == "ACTIVE"}

@@ -5,14 +5,14 @@ from contextlib import closing
 
 from kingbus.procedures import contents
 from kingbus.procedures.member import Member
-from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.catching_up import catch_up
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
-def lacking_tables(
+def describe_missing_tables(
     member: Member, channel: str, account: Account, replica: Server, report: Callable[[str], None]
 ) -> str:
     """Return the names of the source's tables that are missing or empty at a replica, or "" if
@@ -20,12 +20,12 @@ def lacking_tables(
 
     A replica that seems to lack tables is first given time to catch up. Raises KingbusError.
     """
-    address = source_of(member.api.get_binlog_syncer_status(channel=channel))
+    address = get_source_address(member.api.get_binlog_syncer_status(channel=channel))
     with closing(account.at(address, login_seconds=3.0)) as source:
         if not (suspected := contents.suspects(replica, source)):
             return ""
         catch_up(member, replica, look(source).executed, report)
         # Reconnect to the source, because the wait may have exceeded its wait_timeout.
         source.close()
-        lacking = contents.still_lacking(replica, source, suspected)
-    return plain(", ".join(map(str, lacking)), 200)
+        lacking = contents.find_tables_still_missing(replica, source, suspected)
+    return escape_and_truncate(", ".join(map(str, lacking)), 200)

@@ -2,7 +2,8 @@
 
 An ordinary command expects a server whose GTIDs have been deleted, and copies whenever it is run.
 So beforehand only its syntax and the existence of its program can be checked. A script with
-`CHECK_MARK` among its first lines is also run once before anything is changed, with `SEED_CHECK=1`.
+`SEED_CHECK_MARKER_LINE` among its first lines is also run once before anything is changed, with
+`SEED_CHECK=1`.
 """
 
 import os
@@ -20,15 +21,15 @@ from typing import Final
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.servers.server import Account
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-CHECK_MARK: Final = b"# kingbus: supports SEED_CHECK"
-_HEAD_BYTES: Final = 4096
+SEED_CHECK_MARKER_LINE: Final = b"# kingbus: supports SEED_CHECK"
+_SCRIPT_HEADER_BYTES: Final = 4096
 _SHELL_SECONDS_MAX: Final = 30.0
-_ASSIGNMENT: Final = re.compile(r"[A-Za-z_]\w*=")
-_OPERATOR: Final = re.compile(r"[;&|()`\n]")
-_PLAIN_WORD: Final = re.compile(r"[\w/.][\w/.+@ -]*")
-_UNTOUCHED: Final = "nothing was changed; fix the cause, and run the command again"
+_SHELL_ASSIGNMENT_PATTERN: Final = re.compile(r"[A-Za-z_]\w*=")
+_SHELL_OPERATOR_PATTERN: Final = re.compile(r"[;&|()`\n]")
+_PLAIN_PROGRAM_NAME_PATTERN: Final = re.compile(r"[\w/.][\w/.+@ -]*")
+_NOTHING_CHANGED_HINT: Final = "nothing was changed; fix the cause, and run the command again"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +47,7 @@ class Program:
         return shutil.which(self.name, path=self.search_path)
 
 
-def program_of(command: str) -> Program | None:
+def find_first_program(command: str) -> Program | None:
     """Find the first program of a shell command, skipping variable assignments, `env` and a shell.
     Return None if only running the command could tell.
     """
@@ -55,52 +56,54 @@ def program_of(command: str) -> Program | None:
     except ValueError:
         return None
     search_path = os.environ.get("PATH", os.defpath)
-    while words and (words[0] == "env" or _ASSIGNMENT.match(words[0])):
+    while words and (words[0] == "env" or _SHELL_ASSIGNMENT_PATTERN.match(words[0])):
         word = words.pop(0)
-        if _OPERATOR.search(word) or (word.startswith("PATH=") and re.search("[$~]", word)):
+        if _SHELL_OPERATOR_PATTERN.search(word) or (
+            word.startswith("PATH=") and re.search("[$~]", word)
+        ):
             return None
         if word.startswith("PATH="):
             search_path = word.removeprefix("PATH=")
     is_shell_argument = len(words) > 1 and words[0] in {"sh", "bash"} and words[1][:1] != "-"
     name = os.path.expanduser(words[is_shell_argument]) if words else ""  # noqa: PTH111
     # Give up if the name is not a plain word, or if the command defines a shell function.
-    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):
+    if not _PLAIN_PROGRAM_NAME_PATTERN.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):
         return None
     return Program(name=name, search_path=search_path, is_shell_argument=is_shell_argument)
 
 
-def can_check_itself(command: str) -> bool:
-    """Return whether the command is a single script that contains `CHECK_MARK`.
+def supports_seed_check(command: str) -> bool:
+    """Return whether the command is a single script that contains `SEED_CHECK_MARKER_LINE`.
 
     If other programs surround the script, `SEED_CHECK` might not reach it, or those programs might
     start copying.
     """
-    program = None if _OPERATOR.search(command) else program_of(command)
+    program = None if _SHELL_OPERATOR_PATTERN.search(command) else find_first_program(command)
     if program is not None and (file := program.file()):
         with suppress(OSError), Path(file).open("rb") as script:
-            return CHECK_MARK in script.read(_HEAD_BYTES).splitlines()
+            return SEED_CHECK_MARKER_LINE in script.read(_SCRIPT_HEADER_BYTES).splitlines()
     return False
 
 
-def check_text(command: str) -> None:
+def check_command_can_start(command: str) -> None:
     """Raise KingbusError if the shell could not even start the command. No part of the command is
     run.
     """
-    if (parsed := _shell("-n", "-c", command)).returncode:
-        why = plain(parsed.stderr.strip(), 300)
-        raise KingbusError(f"the command of --with is malformed: {why}", hint=_UNTOUCHED)
-    program = program_of(command)
+    if (parsed := _run_shell("-n", "-c", command)).returncode:
+        why = escape_and_truncate(parsed.stderr.strip(), 300)
+        raise KingbusError(f"the command of --with is malformed: {why}", hint=_NOTHING_CHANGED_HINT)
+    program = find_first_program(command)
     if program is None or program.file():
         return
-    is_built_in = _shell("-c", 'PATH=/dev/null; command -v "$0"', program.name).returncode == 0
+    is_built_in = _run_shell("-c", 'PATH=/dev/null; command -v "$0"', program.name).returncode == 0
     if "/" in program.name or not is_built_in:
         raise KingbusError(
             f"the command of --with does not exist, or is not executable: {program.name}",
-            hint=_UNTOUCHED,
+            hint=_NOTHING_CHANGED_HINT,
         )
 
 
-def environment_of(account: Account, *, donor: str, target: str) -> dict[str, str]:
+def build_command_environment(account: Account, *, donor: str, target: str) -> dict[str, str]:
     """Build the command's environment from the operator's login and the two addresses."""
     origin, destination = Address.parse(donor), Address.parse(target)
     return {name: value for name, value in os.environ.items() if name != "SEED_CHECK"} | {
@@ -117,9 +120,10 @@ def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
     """Run the script with `SEED_CHECK=1` if it supports that. Raises KingbusError if its checks
     fail.
     """
-    if can_check_itself(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
+    if supports_seed_check(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
         raise KingbusError(
-            f"the checks of the command of --with have exited with {code}", hint=_UNTOUCHED
+            f"the checks of the command of --with have exited with {code}",
+            hint=_NOTHING_CHANGED_HINT,
         )
 
 
@@ -129,7 +133,7 @@ def run(command: str, environment: Mapping[str, str]) -> int:
     return subprocess.call(command, shell=True, env=environment)  # noqa: S602
 
 
-def _shell(*words: str) -> "subprocess.CompletedProcess[str]":
+def _run_shell(*words: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         ["/bin/sh", *words],
         capture_output=True,

@@ -13,26 +13,26 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures import roles
-from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.procedures.loop import DeadlinePassedError, Loop
 from kingbus.procedures.member import Member
-from kingbus.procedures.seed.comparison import lacking_tables
-from kingbus.procedures.semi_sync import is_source, source_of
+from kingbus.procedures.seed.comparison import describe_missing_tables
+from kingbus.procedures.semi_sync import get_source_address, is_source
 from kingbus.procedures.shared import sightings
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
 from kingbus.source.choice.fitness import Flaw, Judgement, judge
-from kingbus.state.choice import written_by
-from kingbus.state.instances import REPLICA, SOURCE, Instance
+from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE, Instance
 
-_HARMLESS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
+_FLAWS_IRRELEVANT_TO_DONORS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
 """Flaws that prevent a server's promotion, but say nothing about its data."""
-_LEFT_TO_THE_OPERATOR: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
+_FLAWS_ALLOWED_IF_NAMED: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
 """The problems that keep a server from being chosen automatically as the origin of a copy. An
 operator may still name such a server with `--from`.
 """
-_SECONDS_MAX: Final = 120.0
+_COMPARISON_SECONDS_MAX: Final = 120.0
 _STALL_SECONDS_MAX: Final = 15.0
 """How long the relay may receive nothing while it lacks transactions of the source."""
 
@@ -74,13 +74,13 @@ class DonorChooser:
         """
         # Try the last recorded replica first, since guards prefer the first for a promotion.
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
-            if entry.role == REPLICA and entry.address != self._target.address:
+            if entry.role == ROLE_REPLICA and entry.address != self._target.address:
                 try:
                     return self._check_donor(entry, report, is_named=False)
                 except KingbusError as error:
                     report(f"not copying from {entry.address}: {error}")
-        address = named or source_of(self._status)
-        entry = roles.entry_at(self._member, self._channel, address)
+        address = named or get_source_address(self._status)
+        entry = roles.fetch_instance_by_address(self._member, self._channel, address)
         return self._check_donor(entry, report, is_named=bool(named))
 
     def _check_donor(
@@ -93,11 +93,13 @@ class DonorChooser:
             if entry.identity not in {"", facts.uuid}:
                 raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
             # `--from` may name a recorded server by another address, such as its IPv4 address.
-            is_the_source = entry.role == SOURCE or is_source(self._status, facts)
-            suspect = sightings.report_start(self._member, self._channel, server, facts)
+            is_the_source = entry.role == ROLE_SOURCE or is_source(self._status, facts)
+            suspect = sightings.report_server_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
-                self._judge(replace(entry, suspect=suspect), facts, is_named=is_named)
+                self._check_donor_is_promotable(
+                    replace(entry, suspect=suspect), facts, is_named=is_named
+                )
             self._check_transactions(facts, report, is_the_source=is_the_source)
             if not is_the_source and (self._target.may_promote or not is_named):
                 self._check_tables(server, report)
@@ -109,7 +111,9 @@ class DonorChooser:
         """Refuse a donor that lacks tables of the source, before the target's data is erased."""
         # Ignore errors, because the source may be down. The finished copy is compared again later.
         with suppress(ServerError):
-            if lacking := lacking_tables(self._member, self._channel, self._account, donor, report):
+            if lacking := describe_missing_tables(
+                self._member, self._channel, self._account, donor, report
+            ):
                 raise KingbusError(
                     f"{donor.address} lacks tables of the source, or their rows: {lacking}",
                     hint="name another donor, or leave out --from. For a copy that is never "
@@ -122,19 +126,19 @@ class DonorChooser:
         """Refuse a donor if a copy of it could not continue replicating from the relay."""
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
         if is_the_source:
-            needed = written_by(facts.uuid, relayed)
+            needed = select_gtids_written_by(facts.uuid, relayed)
         else:
             # Require the donor to have the target's own transactions, because a replica skips
             # events with its own server id.
-            needed = written_by(self._target.identity, relayed)
+            needed = select_gtids_written_by(self._target.identity, relayed)
             if facts.lacks(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
         if facts.lacks(needed):
             raise KingbusError(f"{facts.address} lacks transactions that the copy must have")
         if is_the_source:
-            self._await_relay(facts, report)
+            self._wait_for_relay_to_catch_up(facts, report)
 
-    def _await_relay(self, source: Facts, report: Callable[[str], None]) -> None:
+    def _wait_for_relay_to_catch_up(self, source: Facts, report: Callable[[str], None]) -> None:
         """Wait until the relay has what the source has logged, while the relay makes progress."""
         loop, last = Loop(self._member, _STALL_SECONDS_MAX, report, quiet=2.0), ""
         logged = source.executed.subtract(source.purged)
@@ -151,22 +155,22 @@ class DonorChooser:
 
         try:
             loop.run(turn)
-        except TimeIsOverError as error:
+        except DeadlinePassedError as error:
             raise KingbusError(
                 f"{error}, so it could not serve a copy of that server", hint="kingbus status"
             ) from error
 
-    def _judge(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
+    def _check_donor_is_promotable(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
         """Refuse a replica that could not be promoted."""
         (row,) = self._member.api.get_binlog_syncer_candidates(
             to=entry.address,
             accept_loss=True,
             send_password=True,
             channel=self._channel,
-            seconds=_SECONDS_MAX,
+            seconds=_COMPARISON_SECONDS_MAX,
         )
         ours = frozenset(link.address for link in facts.links)
-        waived = _HARMLESS + (_LEFT_TO_THE_OPERATOR if is_named else ())
+        waived = _FLAWS_IRRELEVANT_TO_DONORS + (_FLAWS_ALLOWED_IF_NAMED if is_named else ())
         found = judge(entry, facts, Judgement.of(row), ours=ours, waived=waived)
         if not found.is_promotable and found.verdict != "source":
             raise KingbusError(found.reason, hint="name another donor, or leave out --from")

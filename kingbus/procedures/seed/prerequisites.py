@@ -9,50 +9,54 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.contents import tables_at
+from kingbus.procedures.contents import list_user_tables
 from kingbus.procedures.seed import rights
 from kingbus.procedures.seed.clone import COPY_COMMAND_HINT
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 _CROSS_PATCH_CLONE_VERSION: Final = (8, 0, 37)
 """From this version on, the releases of one series can clone each other."""
 _CLONABLE_ENGINES: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
 """The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
-_LAYOUT: Final = ("innodb_page_size", "innodb_data_file_path", "lower_case_table_names")
+_DATADIR_LAYOUT_VARIABLES: Final = (
+    "innodb_page_size",
+    "innodb_data_file_path",
+    "lower_case_table_names",
+)
 """The settings that are fixed when a data directory is initialized, and that must be equal at the
 donor and the recipient.
 """
-_DIRECTORIES: Final = (
+_DATA_DIRECTORY_VARIABLES: Final = (
     "datadir",
     "innodb_data_home_dir",
     "innodb_undo_directory",
     "innodb_directories",
 )
-_ENCRYPTED_LOGS: Final = ("innodb_redo_log_encrypt", "innodb_undo_log_encrypt")
-_ENCRYPTED_TABLESPACE: Final = (
+_LOG_ENCRYPTION_VARIABLES: Final = ("innodb_redo_log_encrypt", "innodb_undo_log_encrypt")
+_ENCRYPTED_TABLESPACE_QUERY: Final = (
     "SELECT 1 FROM information_schema.innodb_tablespaces WHERE encryption = 'Y' LIMIT 1"
 )
-_EXTERNAL_FILES: Final = (
+_EXTERNAL_TABLESPACES_QUERY: Final = (
     "SELECT CONVERT(path USING utf8mb4) FROM information_schema.innodb_datafiles"
     " WHERE path LIKE '/%.ibd'"
 )
-_KEYRING_PLUGIN: Final = (
+_KEYRING_PLUGIN_QUERY: Final = (
     "SELECT 1 FROM information_schema.plugins"
     " WHERE plugin_type = 'KEYRING' AND plugin_status = 'ACTIVE'"
 )
-_KEYRING_COMPONENT: Final = (
+_KEYRING_COMPONENT_QUERY: Final = (
     "SELECT 1 FROM performance_schema.keyring_component_status"
     " WHERE status_key = 'Component_status' AND status_value = 'Active'"
 )
-_MATCHING_ACCOUNT: Final = (
+_MATCHING_ACCOUNT_QUERY: Final = (
     "SELECT 1 FROM mysql.user WHERE user = %s AND (host = %s OR %s LIKE host OR LOCATE('/', host))"
 )
 """Finds an account that admits a user from a host. An account with a netmask counts as a match,
 because SQL cannot easily evaluate it.
 """
-_SECONDS_MAX: Final = 120.0
+_QUERY_SECONDS_MAX: Final = 120.0
 
 
 def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
@@ -70,15 +74,18 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
             f"CLONE cannot use an IPv6 address such as {donor.address}",
             hint="name the donor by a host name or an IPv4 address, with --from",
         )
-    donor.require(rights.CLONE)
+    donor.require(rights.CLONE_PRIVILEGES)
     if left := [
-        str(table) for table, engine in tables_at(donor).items() if engine not in _CLONABLE_ENGINES
+        str(table)
+        for table, engine in list_user_tables(donor).items()
+        if engine not in _CLONABLE_ENGINES
     ]:
         raise KingbusError(
-            f"CLONE copies only InnoDB, and would leave empty: {plain(', '.join(left), 300)}",
+            "CLONE copies only InnoDB, and would leave empty: "
+            f"{escape_and_truncate(', '.join(left), 300)}",
             hint=f"convert them at the source, or {COPY_COMMAND_HINT}",
         )
-    _check_layout(server, donor)
+    _check_datadir_settings_match(server, donor)
     _check_external_files(server, donor)
     _check_keyring(server, donor)
     _check_login(server, donor)
@@ -86,13 +93,18 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
 
 def has_encrypted_data(donor: Server) -> bool:
     """Tell whether the donor has encrypted tablespaces or logs, which CLONE sends only over TLS."""
-    has_logs = "ON" in donor.variables(_ENCRYPTED_LOGS).values()
-    return has_logs or bool(donor.rows(_ENCRYPTED_TABLESPACE, seconds=_SECONDS_MAX))
+    has_logs = "ON" in donor.variables(_LOG_ENCRYPTION_VARIABLES).values()
+    return has_logs or bool(donor.rows(_ENCRYPTED_TABLESPACE_QUERY, seconds=_QUERY_SECONDS_MAX))
 
 
-def _check_layout(server: Server, donor: Server) -> None:
-    own, wanted = server.variables(_LAYOUT), donor.variables(_LAYOUT)
-    if names := [name for name in _LAYOUT if own[name].lower() != wanted[name].lower()]:
+def _check_datadir_settings_match(server: Server, donor: Server) -> None:
+    own, wanted = (
+        server.variables(_DATADIR_LAYOUT_VARIABLES),
+        donor.variables(_DATADIR_LAYOUT_VARIABLES),
+    )
+    if names := [
+        name for name in _DATADIR_LAYOUT_VARIABLES if own[name].lower() != wanted[name].lower()
+    ]:
         found, needed = (", ".join(f"{n}={each[n]}" for n in names) for each in (own, wanted))
         raise KingbusError(
             f"{server.address} has {found}, and cannot use the files of {donor.address}",
@@ -105,19 +117,21 @@ def _check_external_files(server: Server, donor: Server) -> None:
 
     CLONE writes such a file to the path that it has at the donor.
     """
-    values = server.variables(_DIRECTORIES).values()
+    values = server.variables(_DATA_DIRECTORY_VARIABLES).values()
     known = [each for value in values for each in value.split(";") if each.startswith("/")]
-    for (path,) in donor.rows(_EXTERNAL_FILES, seconds=_SECONDS_MAX):
+    for (path,) in donor.rows(_EXTERNAL_TABLESPACES_QUERY, seconds=_QUERY_SECONDS_MAX):
         if not any(PurePosixPath(path).is_relative_to(each) for each in known):
             raise KingbusError(
-                f"{donor.address} has a tablespace outside its data directory: {plain(path, 300)}",
+                f"{donor.address} has a tablespace outside its data "
+                f"directory: {escape_and_truncate(path, 300)}",
                 hint=f"restart {server.address} with that directory in innodb_directories",
             )
 
 
 def _check_keyring(server: Server, donor: Server) -> None:
     if has_encrypted_data(donor) and not (
-        server.rows(_KEYRING_PLUGIN) or server.first_allowed(_KEYRING_COMPONENT)
+        server.rows(_KEYRING_PLUGIN_QUERY)
+        or server.run_first_accepted_statement(_KEYRING_COMPONENT_QUERY)
     ):
         raise KingbusError(
             f"{donor.address} has encrypted data, and {server.address} shows no keyring",
@@ -131,7 +145,7 @@ def _check_login(server: Server, donor: Server) -> None:
     if donor.rows("SELECT USER()")[0][0] == client:
         return
     user, _, host = client.rpartition("@")
-    if not donor.rows(_MATCHING_ACCOUNT, (user, account.rpartition("@")[2], host)):
+    if not donor.rows(_MATCHING_ACCOUNT_QUERY, (user, account.rpartition("@")[2], host)):
         raise KingbusError(
             f"the copy would have the accounts of {donor.address}, and none is for {client}",
             hint=f"create the account {account} at the source, with the same password and rights",

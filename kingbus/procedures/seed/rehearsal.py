@@ -19,11 +19,11 @@ from kingbus.servers.server import Account, Server
 
 _IMPOSSIBLE_DIRECTORY: Final = "/dev/null/kingbus"
 _CANNOT_CREATE_DIRECTORY: Final = 1006
-_PLUGIN_IS_MISSING: Final = 3870
-_SECONDS_MAX: Final = 60.0
+_MISSING_PLUGIN_ERROR_CODE: Final = 3870
+_TRIAL_CLONE_SECONDS_MAX: Final = 60.0
 
 
-class Rehearsal:
+class CloneDryRun:
     """Makes trial clones into one server, which copy nothing. All methods block.
 
     A trial installs plugins at the server. If the context ends with an error, those plugins are
@@ -55,19 +55,19 @@ class Rehearsal:
         # Install the clone plugin at the donor. It is never removed there, since another recipient
         # may be using it.
         clone.install(donor, report)
-        refusal = self._try(donor)
-        if refusal and refusal.code == _PLUGIN_IS_MISSING:
+        refusal = self._attempt_trial_clone(donor)
+        if refusal and refusal.code == _MISSING_PLUGIN_ERROR_CODE:
             # Install the donor's plugins and retry. Early MySQL releases need them installed, while
             # later ones need only their files.
             self._installed += clone.install(server, report, like=donor)
-            refusal = self._try(donor)
+            refusal = self._attempt_trial_clone(donor)
         if refusal:
             raise KingbusError(
                 f"{server.address} cannot clone {donor.address}: {refusal}",
                 hint="nothing was erased; fix the cause, or name another donor with --from",
             ) from refusal
 
-    def _try(self, donor: Server) -> ServerError | None:
+    def _attempt_trial_clone(self, donor: Server) -> ServerError | None:
         """Return the error that a real clone would begin with, if there is one."""
         server = self._server
         # The comment tells `clone.is_running` that this clone replaces nothing.
@@ -80,13 +80,15 @@ class Rehearsal:
             session_id = int(session.rows("SELECT CONNECTION_ID()")[0][0])
             server.rows("SET @@GLOBAL.clone_valid_donor_list = %s", (donor.address,))
             try:
-                session.ask(statement, seconds=_SECONDS_MAX)
+                session.ask(statement, seconds=_TRIAL_CLONE_SECONDS_MAX)
             except ServerRefusedError as error:
                 return None if error.code == _CANNOT_CREATE_DIRECTORY else error
             except ServerLostError:
                 with suppress(ServerRefusedError):
                     server.ask(f"KILL {session_id}")
-                return ServerError(f"the donor has not answered within {_SECONDS_MAX:.0f} s")
+                return ServerError(
+                    f"the donor has not answered within {_TRIAL_CLONE_SECONDS_MAX:.0f} s"
+                )
             finally:
                 server.rows("SET @@GLOBAL.clone_valid_donor_list = %s", (allowed,))
         return None

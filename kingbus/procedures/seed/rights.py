@@ -5,12 +5,12 @@ The copy gets the donor's accounts, so the privileges are needed at both servers
 
 from typing import Final
 
-from kingbus.servers.privileges import Needs, PrivilegeNeed
+from kingbus.servers.privileges import PrivilegeNeed, PrivilegeNeeds
 
-ALWAYS: Final[Needs] = (
+ALWAYS: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see all tables and sessions", both=("SELECT", "PROCESS")),
 )
-CLONE: Final[Needs] = (
+CLONE_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="clone", mysql=("CLONE_ADMIN", "BACKUP_ADMIN", "INSERT", "CONNECTION_ADMIN")
     ),
@@ -18,13 +18,13 @@ CLONE: Final[Needs] = (
 """The privileges needed to clone. INSERT and CONNECTION_ADMIN allow installing the plugin while
 `read_only` is on.
 """
-END_PREPARED: Final[Needs] = (
+XA_ROLLBACK_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
 """The privilege needed to roll back prepared XA transactions. It is not checked beforehand; without
 it, such transactions block the copy.
 """
-BACK_UP: Final[Needs] = (
+BACKUP_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
 )
-SOMETIMES: Final = END_PREPARED + CLONE + BACK_UP
+SOMETIMES: Final = XA_ROLLBACK_PRIVILEGES + CLONE_PRIVILEGES + BACKUP_PRIVILEGES

@@ -1,9 +1,10 @@
 """Replaces a server's data with a copy of a donor's. A repeated run continues from any point.
 
-All checks come before `_begin`, so a refusal leaves the server and its record unchanged. The server
-has the role `seeding` from before its data is touched until it is attached. That role keeps guards
-and promotions away, and lets a repeated run erase what an interrupted run has left. The server's
-GTIDs are deleted first, so GTIDs after a restart prove that a clone has completed.
+All checks come before `_prepare_target_for_copy`, so a refusal leaves the server and its record
+unchanged. The server has the role `seeding` from before its data is touched until it is attached.
+That role keeps guards and promotions away, and lets a repeated run erase what an interrupted run
+has left. The server's GTIDs are deleted first, so GTIDs after a restart prove that a clone has
+completed.
 """
 
 import time
@@ -16,28 +17,28 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
-from kingbus.procedures.contents import tables_at
-from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.procedures.contents import list_user_tables
+from kingbus.procedures.loop import DeadlinePassedError, Loop
 from kingbus.procedures.member import Member
 from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
-from kingbus.procedures.seed.comparison import lacking_tables
+from kingbus.procedures.seed.comparison import describe_missing_tables
 from kingbus.procedures.seed.donors import DonorChooser
-from kingbus.procedures.seed.rehearsal import Rehearsal
+from kingbus.procedures.seed.rehearsal import CloneDryRun
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import Needs
+from kingbus.servers.privileges import PrivilegeNeeds
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import leads_to
-from kingbus.state.instances import SEEDING, Instance
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.instances import ROLE_SEEDING, Instance
 from kingbus.statements.statement import Table
-from kingbus.texts import plain, seed_command, verify_command
+from kingbus.texts import escape_and_truncate, instance_seed_command, instance_verify_command
 
-LOCK: Final = "kingbus_seed"
-START_SECONDS_MAX: Final = 900.0
-SHUTDOWN_SECONDS: Final = 3.0
+SEED_LOCK_NAME: Final = "kingbus_seed"
+SERVER_START_SECONDS_MAX: Final = 900.0
+POST_CLONE_SHUTDOWN_SECONDS: Final = 3.0
 """How long a server may still answer after its clone has ended, before it shuts down."""
 _RETRY_HINT: Final = "fix the cause, and run the command again"
 
@@ -55,7 +56,7 @@ class SeedOptions:
     command: str = ""
     erases: bool = False
     may_promote: bool = True
-    needs: Needs = ()
+    needs: PrivilegeNeeds = ()
 
 
 class Seed:
@@ -94,12 +95,12 @@ class Seed:
         """Copy the data, and leave the server read-only and without replication channels. Raises
         KingbusError.
         """
-        entry = roles.entry_at(self._member, self._options.channel, self._address)
+        entry = roles.fetch_instance_by_address(self._member, self._options.channel, self._address)
         with closing(self._server):
             if self._options.command:
                 self._copy_by_command(entry)
             else:
-                self._clone(entry)
+                self._copy_with_clone_plugin(entry)
             identity = look(self._server).uuid
         # Remove the replication channels that the copy may have inherited from the donor.
         self._isolate(identity)
@@ -110,7 +111,7 @@ class Seed:
         """
         member, options = self._member, self._options
         try:
-            self._lacking = lacking_tables(
+            self._lacking = describe_missing_tables(
                 member, options.channel, options.account, copy, self._report
             )
         except ServerError as error:
@@ -124,42 +125,43 @@ class Seed:
         may be wrong for any other reason.
         """
         address, user = self._address, self._options.account.user
-        entry = roles.entry_at(self._member, self._options.channel, address)
+        entry = roles.fetch_instance_by_address(self._member, self._options.channel, address)
         if not entry.suspect:
             return
         text = f"{address} replicates, but is suspect, so no guard promotes it: {entry.suspect}"
         if self._lacking and entry.may_promote:
-            hint = f"copy all tables: {seed_command(address, user)}"
+            hint = f"copy all tables: {instance_seed_command(address, user)}"
             raise KingbusError(text, hint=hint)
-        self.notes.append(f"{text}. To compare its rows: {verify_command(address)}")
+        self.notes.append(f"{text}. To compare its rows: {instance_verify_command(address)}")
 
     # -- the two ways to copy ---------------------------------------------------------------
 
-    def _clone(self, entry: Instance) -> None:
+    def _copy_with_clone_plugin(self, entry: Instance) -> None:
         server, account = self._server, self._options.account
-        facts = self._await_server() if entry.role == SEEDING else look(server)
-        self._check(entry, facts)
+        facts = self._wait_until_server_is_up() if entry.role == ROLE_SEEDING else look(server)
+        self._check_target_may_be_erased(entry, facts)
         if not facts.dialect.can_clone:
             why = f"{self._address} ({facts.version}) has no CLONE"
             raise KingbusError(why, hint=clone.COPY_COMMAND_HINT)
-        if self._has_clone(entry, facts):
+        if self._has_finished_earlier_clone(entry, facts):
             self._prove_relay()
             self._report(f"{self._address} has its copy already")
             return
-        with Rehearsal(server, account, self._report) as rehearsal:
+        with CloneDryRun(server, account, self._report) as rehearsal:
 
             def check_donor(other: Server, found: Facts) -> None:
-                self._check_rights(other, found)
+                self._check_donor_privileges(other, found)
                 prerequisites.check(server, facts, other, found)
                 rehearsal.run(other)
 
             donor = self._choose_donor(entry, facts.uuid, check_donor)
             with closing(account.at(donor.address)) as other:
-                tables = tables_at(other)
+                tables = list_user_tables(other)
             self._prove_relay()
-        self._begin(entry, facts)
-        # Record the start time only now, and only for a clone, because `_has_clone` relies on it. A
-        # repeated run does not know the donor, so it must not accept the clone of a suspect donor.
+        self._prepare_target_for_copy(entry, facts)
+        # Record the start time only now, and only for a clone, because
+        # `_has_finished_earlier_clone` relies on it. A repeated run does not know the donor, so it
+        # must not accept the clone of a suspect donor.
         if not self._inherited:
             self._member.api.put_instances(
                 {"address": self._address, "started": facts.started}, channel=self._options.channel
@@ -169,16 +171,19 @@ class Seed:
             restarts = clone.copy(server, donor.address, account, self._report)
         except ServerRefusedError as error:
             raise KingbusError(f"the clone has failed: {error}", hint=_RETRY_HINT) from error
-        now = self._await_server(ended=facts.started if restarts else 0)
+        now = self._wait_until_server_is_up(ended=facts.started if restarts else 0)
         if now.started == facts.started or now.lacks(donor.executed):
             raise KingbusError(f"the clone was interrupted at {self._address}", hint=_RETRY_HINT)
         self._check_copy(now, donor, tables)
 
-    def _has_clone(self, entry: Instance, facts: Facts) -> bool:
+    def _has_finished_earlier_clone(self, entry: Instance, facts: Facts) -> bool:
         """Return whether an interrupted run has left a complete copy that can continue replicating
         from the relay.
         """
-        is_restarted = _is_resumed(entry, facts) and entry.started not in {0, facts.started}
+        is_restarted = _is_resuming_earlier_seed(entry, facts) and entry.started not in {
+            0,
+            facts.started,
+        }
         if not (is_restarted and facts.executed):
             return False
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
@@ -188,22 +193,22 @@ class Seed:
 
     def _copy_by_command(self, entry: Instance) -> None:
         command, account = self._options.command, self._options.account
-        copy_command.check_text(command)
+        copy_command.check_command_can_start(command)
         facts = None
         try:
             facts = look(self._server)
         except ServerLostError:
             # Accept an unreachable server if an earlier copy was interrupted, which may keep the
             # server from starting.
-            if entry.role != SEEDING:
+            if entry.role != ROLE_SEEDING:
                 raise
         else:
-            self._check(entry, facts)
+            self._check_target_may_be_erased(entry, facts)
         identity = entry.identity if facts is None else facts.uuid
-        donor = self._choose_donor(entry, identity, self._check_rights)
+        donor = self._choose_donor(entry, identity, self._check_donor_privileges)
         with closing(account.at(donor.address)) as other:
-            tables = tables_at(other)
-        environment = copy_command.environment_of(
+            tables = list_user_tables(other)
+        environment = copy_command.build_command_environment(
             account, donor=donor.address, target=self._address
         )
         if facts is not None:
@@ -214,46 +219,53 @@ class Seed:
                 )
             copy_command.run_own_checks(command, environment)
             self._prove_relay()
-            self._begin(entry, facts)
+            self._prepare_target_for_copy(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
         if code := copy_command.run(command, environment):
             raise KingbusError(f"the command of --with has exited with {code}", hint=_RETRY_HINT)
-        self._check_copy(self._await_server(), donor, tables)
+        self._check_copy(self._wait_until_server_is_up(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
         """Refuse a copy that lacks the donor's GTIDs, or any of the `tables` that the donor had
         before the copy.
         """
         lacks = str(facts.lacks(donor.executed))
-        if missing := tables.keys() - tables_at(self._server).keys():
+        if missing := tables.keys() - list_user_tables(self._server).keys():
             with closing(self._options.account.at(donor.address)) as other:
                 # Ignore tables that were dropped at the donor during the copy.
-                missing &= tables_at(other).keys()
+                missing &= list_user_tables(other).keys()
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
-            raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_RETRY_HINT)
+            raise KingbusError(
+                f"the copy lacks {escape_and_truncate(lacks, 300)}", hint=_RETRY_HINT
+            )
 
     # -- the steps that they share ----------------------------------------------------------
 
-    def _check(self, entry: Instance, facts: Facts) -> None:
+    def _check_target_may_be_erased(self, entry: Instance, facts: Facts) -> None:
         """Refuse a server whose data must not be erased, or that could not become a replica. This
         method changes no data.
         """
         options, server = self._options, self._server
         status = self._member.api.get_binlog_syncer_status(channel=options.channel)
         roles.check_not_source(status, facts)
-        roles.check_not_in_group(facts)
+        roles.check_not_in_replication_group(facts)
         clones = facts.dialect.can_clone and not options.command
-        server.require(options.needs + rights.ALWAYS + (rights.CLONE if clones else ()))
-        if not (options.erases or _is_resumed(entry, facts)) and (tables := tables_at(server)):
+        server.require(options.needs + rights.ALWAYS + (rights.CLONE_PRIVILEGES if clones else ()))
+        if not (options.erases or _is_resuming_earlier_seed(entry, facts)) and (
+            tables := list_user_tables(server)
+        ):
             raise KingbusError(
-                f"{self._address} has tables: {plain(', '.join(map(str, tables)), 200)}. "
+                f"{self._address} has tables: "
+                f"{escape_and_truncate(', '.join(map(str, tables)), 200)}. "
                 "Nothing was changed",
                 hint="to delete all its data, add --erase. If it has the source's data, "
                 "use `kingbus instance add`",
             )
-        roles.check_newcomer(self._member, options.channel, options.account, server, facts)
-        if not self._listeners():
+        roles.check_new_replica_can_join(
+            self._member, options.channel, options.account, server, facts
+        )
+        if not self._fetch_relay_addresses():
             raise KingbusError("no member listens for replicas", hint="kingbus server start")
         if facts.dialect.is_mariadb and not server.rows("SELECT @@GLOBAL.log_bin")[0][0]:
             hint = "restart it with log_bin and log_slave_updates"
@@ -263,12 +275,12 @@ class Seed:
             raise KingbusError(f"{self._address} is locked by {facts.backup_lock}", hint=hint)
         # Skip these checks when resuming an interrupted seed, because any clone or channel then
         # comes from that seed.
-        if entry.role != SEEDING:
+        if entry.role != ROLE_SEEDING:
             if clone.is_running(server):
                 hint = "wait until it has ended"
                 raise KingbusError(f"a clone runs at {self._address}", hint=hint)
             self._check_channels(facts)
-        self._lock(facts)
+        self._acquire_seed_lock(facts)
 
     def _check_channels(self, facts: Facts) -> None:
         """Refuse to remove a running channel from another source.
@@ -280,30 +292,32 @@ class Seed:
         request = Request(to=self._address, channel=self._options.channel)
         relay, dialect = Relay(self._member, request).state(), facts.dialect
         for link in facts.links:
-            if not (link.is_stopped or leads_to(link, relay.own | relay.upstream)):
+            if not (link.is_stopped or channel_connects_to(link, relay.own | relay.upstream)):
                 stop = dialect.stop
-                stop = dialect.on_channel(stop, link.name) if dialect.has_channels else stop
+                stop = (
+                    dialect.statement_for_channel(stop, link.name) if dialect.has_channels else stop
+                )
                 raise KingbusError(
                     f"{self._address} replicates from {link.address}, and a seed would remove "
                     "that channel and its data. Nothing was changed",
                     hint=f"if you want that, first run at {self._address}: {stop}",
                 )
 
-    def _check_rights(self, donor: Server, _: Facts) -> None:
+    def _check_donor_privileges(self, donor: Server, _: Facts) -> None:
         """Check that the login has the privileges at the donor that it will need at the copy, which
         gets the donor's accounts.
         """
         donor.require(self._options.needs + rights.ALWAYS)
 
-    def _listeners(self) -> set[str]:
+    def _fetch_relay_addresses(self) -> set[str]:
         nodes = self._member.api.get_binlog_server_nodes(channel=self._options.channel)["nodes"]
         return {str(Address(host=node["host"], port=node["port"])) for node in nodes}
 
-    def _lock(self, facts: Facts) -> None:
+    def _acquire_seed_lock(self, facts: Facts) -> None:
         # Check that the address still leads to the same server, which can change behind a proxy.
         if look(self._server).uuid != facts.uuid:
             raise KingbusError(f"{self._address} leads to another server now")
-        if not self._server.holds(LOCK, seconds=2):
+        if not self._server.holds(SEED_LOCK_NAME, seconds=2):
             raise KingbusError(f"another command is seeding {self._address}")
         self._server.ask(f"SET SESSION wait_timeout = {int(clone.COPY_SECONDS_MAX)}")
 
@@ -327,7 +341,7 @@ class Seed:
         """
         return self._options.may_promote and (entry.may_promote or not entry.identity)
 
-    def _begin(self, entry: Instance, facts: Facts) -> None:
+    def _prepare_target_for_copy(self, entry: Instance, facts: Facts) -> None:
         """Record the role `seeding`, delete the server's GTIDs, and let only administrators write
         there.
         """
@@ -335,10 +349,10 @@ class Seed:
         # while the other checks ran.
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         roles.check_not_source(status, facts)
-        relay = self._listeners()
+        relay = self._fetch_relay_addresses()
         # After an interrupted seed, the server's channels may be copies of the donor's, so ignore
         # them.
-        links = () if entry.role == SEEDING else facts.links
+        links = () if entry.role == ROLE_SEEDING else facts.links
         tls = next((link.tls for link in links if link.address in relay), None)
         self._member.api.put_instances(
             {
@@ -353,29 +367,29 @@ class Seed:
         )
         self._server.close()  # Close this session, because making the server read-only may kill it.
         self._isolate(facts.uuid)
-        self._lock(facts)
+        self._acquire_seed_lock(facts)
         if not facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL super_read_only = OFF")
         # Roll back prepared XA transactions, whose locks would block the removal of tables.
         for xid in _prepared_xa_ids(self._server):
             self._server.ask(f"XA ROLLBACK {xid}")
-        self._server.ask(facts.dialect.forget, seconds=START_SECONDS_MAX)
+        self._server.ask(facts.dialect.forget, seconds=SERVER_START_SECONDS_MAX)
         if facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL gtid_slave_pos = ''")
 
-    def _await_server(self, *, ended: int = 0) -> Facts:
+    def _wait_until_server_is_up(self, *, ended: int = 0) -> Facts:
         """Wait until the server answers and no clone is running. If `ended` is a start time, also
         wait until the server has restarted since.
         """
-        loop = Loop(self._member, START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0)
+        loop = Loop(self._member, SERVER_START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0)
         busy_until = 0.0
 
         def turn() -> str | None:
             nonlocal busy_until
             try:
                 if clone.is_running(self._server):
-                    loop.grant(START_SECONDS_MAX)
-                    busy_until = time.monotonic() + SHUTDOWN_SECONDS
+                    loop.grant(SERVER_START_SECONDS_MAX)
+                    busy_until = time.monotonic() + POST_CLONE_SHUTDOWN_SECONDS
                 if self._server.started() == ended:
                     return f"{self._address} has not restarted yet"
             except ServerLostError:
@@ -384,13 +398,13 @@ class Seed:
 
         try:
             loop.run(turn)
-        except TimeIsOverError as error:
+        except DeadlinePassedError as error:
             raise KingbusError(str(error), hint="then run the command again") from error
         return look(self._server)
 
 
-def _is_resumed(entry: Instance, facts: Facts) -> bool:
-    return entry.role == SEEDING and entry.identity == facts.uuid
+def _is_resuming_earlier_seed(entry: Instance, facts: Facts) -> bool:
+    return entry.role == ROLE_SEEDING and entry.identity == facts.uuid
 
 
 def _prepared_xa_ids(server: Server) -> list[str]:

@@ -10,7 +10,7 @@ from kingbus.procedures.member import Member
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
 
-STALL_SECONDS: Final = 600.0
+APPLIER_STALL_TIMEOUT_SECONDS: Final = 600.0
 
 
 def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
@@ -18,7 +18,7 @@ def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[s
 
     Raises KingbusError if the replica's applier fails or stalls.
     """
-    loop, applied = Loop(member, STALL_SECONDS, report, quiet=5.0), GtidSet()
+    loop, applied = Loop(member, APPLIER_STALL_TIMEOUT_SECONDS, report, quiet=5.0), GtidSet()
 
     def turn() -> str | None:
         nonlocal applied
@@ -27,7 +27,7 @@ def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[s
             raise KingbusError(f"{server.address} does not replicate: {error}")
         if now.executed != applied:
             applied = now.executed
-            loop.grant(STALL_SECONDS)
+            loop.grant(APPLIER_STALL_TIMEOUT_SECONDS)
         return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
 
     loop.run(turn)

@@ -16,7 +16,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.shared import statements
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 from kingbus.statements.statement import Table
 
 
@@ -86,7 +86,7 @@ class Channel:
     origin: Origin = Origin.UNKNOWN
 
     @property
-    def brings_source(self) -> bool:
+    def delivers_source_transactions(self) -> bool:
         return self.origin in {Origin.RELAY, Origin.SOURCE, Origin.INDIRECT}
 
     @property
@@ -103,20 +103,22 @@ class Channel:
         return f"{name} from {self.link.address}"
 
 
-def peer_of(link: ReplicaStatus, *, is_mariadb: bool) -> str:
+def identify_connected_server(link: ReplicaStatus, *, is_mariadb: bool) -> str:
     """Return the identity of the server that a channel has last connected to; "" if unknown."""
     if is_mariadb:
         # Trust the server id only if it is current. A CHANGE MASTER to another address clears the
         # binlog file name, but keeps the old id.
         is_current = link.receives == "Yes" or bool(link.read_until[0])
-        return identity_of("", link.source_id) if link.source_id and is_current else ""
+        return derive_server_identity("", link.source_id) if link.source_id and is_current else ""
     return link.source_uuid
 
 
 def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin:
     """Decide where a channel's transactions come from, using the strongest available evidence."""
     link, upstream = channel.link, next(iter(channel.upstreams), None)
-    peer = upstream.facts.uuid if upstream else peer_of(link, is_mariadb=is_mariadb)
+    peer = (
+        upstream.facts.uuid if upstream else identify_connected_server(link, is_mariadb=is_mariadb)
+    )
     gtids = channel.gtids
     # Use the address only if the identity is unknown, because one listener serves all channels of
     # the relay.
@@ -141,7 +143,7 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
     return Origin.OTHER if upstream and history.gtids else Origin.UNKNOWN
 
 
-def is_only_possible_origin(channels: Sequence[Channel], foreign: GtidSet) -> bool:
+def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidSet) -> bool:
     """Return whether a server's only channel must have delivered the source's transactions.
 
     This is the case if the channel has applied something, and the server has no `foreign`
@@ -153,26 +155,26 @@ def is_only_possible_origin(channels: Sequence[Channel], foreign: GtidSet) -> bo
     return bool(channels[0].link.executed_until[0]) and not foreign
 
 
-def main_channel(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
+def choose_channel_for_source(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
     """Choose the channel that should deliver the source's transactions, or return None if a new
     channel is needed.
 
     Raises KingbusError if a channel of unknown origin might deliver the same transactions as the
     new channel.
     """
-    if ours := [each for each in channels if each.brings_source]:
-        return min(ours, key=_rank)
+    if ours := [each for each in channels if each.delivers_source_transactions]:
+        return min(ours, key=_channel_preference_key)
     for unknown in (each for each in channels if each.origin is Origin.UNKNOWN):
         raise KingbusError(
             f"the {unknown.label} of {facts.address} has received no transaction, and that "
             "server cannot be asked, so it may or may not bring the source's transactions",
             hint="let it receive a transaction, and repeat the command. If it is a leftover, "
-            f"remove it there first: {_removal(facts, unknown)}",
+            f"remove it there first: {_format_channel_removal_sql(facts, unknown)}",
         )
     return None
 
 
-def duplicates_of(
+def find_duplicate_channels(
     kept: Channel | None, facts: Facts, channels: Sequence[Channel], history: History
 ) -> list[Channel]:
     """List the channels that deliver only the same transactions as the channel `kept`, and so can
@@ -182,25 +184,30 @@ def duplicates_of(
     """
     if kept is None:
         return []
-    duplicates = [each for each in channels if each.brings_source and each is not kept]
+    duplicates = [
+        each for each in channels if each.delivers_source_transactions and each is not kept
+    ]
     for other in duplicates:
         if (other.link.delay, other.link.filters) != (kept.link.delay, kept.link.filters):
             why = "They differ in delay or filters"
         elif other.origin is Origin.INDIRECT and history.has_other_writers(other.gtids):
             why = "The second also brings other transactions"
-        elif facts.dialect.is_mariadb and not (_is_certain(kept) and _is_certain(other)):
+        elif facts.dialect.is_mariadb and not (
+            _is_channel_origin_proven(kept) and _is_channel_origin_proven(other)
+        ):
             why = "They may also lead to two sources with the same GTIDs"
         else:
             continue
         raise KingbusError(
             f"{facts.address} has two channels for the source's transactions: the {kept.label}, "
             f"and the {other.label}. {why}",
-            hint=f"remove the wrong one there, for example with: {_removal(facts, other)}",
+            hint="remove the wrong one there, for example with: "
+            f"{_format_channel_removal_sql(facts, other)}",
         )
     return duplicates
 
 
-def free_name(facts: Facts, channels: Sequence[Channel]) -> str:
+def choose_unused_channel_name(facts: Facts, channels: Sequence[Channel]) -> str:
     """Choose the name of a new channel: the default channel if that is free, else `kingbus`."""
     taken = {each.link.name for each in channels}
     if taken and facts.has_one_channel:
@@ -212,7 +219,7 @@ def free_name(facts: Facts, channels: Sequence[Channel]) -> str:
     return next(name for name in ("", "kingbus", *numbered) if name not in taken)
 
 
-def _rank(channel: Channel) -> tuple[bool, bool, bool]:
+def _channel_preference_key(channel: Channel) -> tuple[bool, bool, bool]:
     """Return a sort key that puts running channels first, and among them the channel that leads to
     the relay.
     """
@@ -220,7 +227,7 @@ def _rank(channel: Channel) -> tuple[bool, bool, bool]:
     return link.is_stopped, channel.origin is not Origin.RELAY, link.receives != "Yes"
 
 
-def _is_certain(channel: Channel) -> bool:
+def _is_channel_origin_proven(channel: Channel) -> bool:
     """Return whether the origin of a MariaDB channel is known from better evidence than its
     GTIDs.
     """
@@ -228,5 +235,5 @@ def _is_certain(channel: Channel) -> bool:
     return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused
 
 
-def _removal(facts: Facts, channel: Channel) -> str:
+def _format_channel_removal_sql(facts: Facts, channel: Channel) -> str:
     return "; ".join(statements.detach_statements(facts.dialect, [channel.link.name]))

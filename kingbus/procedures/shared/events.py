@@ -17,37 +17,40 @@ from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
 from kingbus.statements.statement import Table
-from kingbus.texts import plain, sql_name
+from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
-_ALL: Final = (
+_SCHEDULED_EVENTS_QUERY: Final = (
     "SELECT event_schema AS db, event_name AS name, status AS status, definer AS definer,"
     " character_set_client AS charset, collation_connection AS collation"
     " FROM information_schema.events ORDER BY 1, 2"
 )
-_ENABLED: Final = frozenset({"ENABLED"})
-_REPLICATED: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
+_ENABLED_EVENT_STATUSES: Final = frozenset({"ENABLED"})
+_REPLICATED_EVENT_STATUSES: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
 
 
-def schedule_at(server: Server, state: Facts) -> Schedule | None:
+def read_scheduled_events(server: Server, state: Facts) -> Schedule | None:
     """Read a source's enabled events and the state of its event scheduler. Return None if the user
     lacks the EVENT privilege.
     """
     if not state.grants.allow("EVENT"):
         return None
-    return Schedule(is_on=state.runs_events, events=tuple(_events(server, _ENABLED)))
+    return Schedule(
+        is_on=state.runs_events,
+        events=tuple(_read_events_with_status(server, _ENABLED_EVENT_STATUSES)),
+    )
 
 
 def enable(server: Server, state: Facts, schedule: Schedule) -> Iterator[str]:
     """Enable the former source's scheduled events at the new source, and yield a message for each
     failure.
     """
-    rows = _events(server, _REPLICATED)
-    yield from _alter(
+    rows = _read_events_with_status(server, _REPLICATED_EVENT_STATUSES)
+    yield from _set_event_status(
         server, [row for event, row in rows.items() if event in schedule.events], "ENABLE"
     )
     if schedule.is_on and not state.runs_events:
         try:
-            server.ask(statements.scheduler("ON"))
+            server.ask(statements.set_event_scheduler_statement("ON"))
         except ServerRefusedError as error:
             yield f"the event scheduler does not run: {error}"
 
@@ -58,10 +61,14 @@ def disable(server: Server, state: Facts) -> Iterator[str]:
     """
     dialect = state.dialect
     word = "REPLICA" if not dialect.is_mariadb and dialect.version >= (8, 2) else "SLAVE"
-    return _alter(server, _events(server, _ENABLED).values(), f"DISABLE ON {word}")
+    return _set_event_status(
+        server,
+        _read_events_with_status(server, _ENABLED_EVENT_STATUSES).values(),
+        f"DISABLE ON {word}",
+    )
 
 
-def retire(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
+def stop_events_at_old_source(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
     """Stop scheduled events from writing at a former MariaDB source, where `read_only` does not
     stop them.
 
@@ -74,25 +81,27 @@ def retire(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
     if failures and was_on:
         yield f"{failures[0]}, so its event scheduler stays off; a restart must not bring it back"
     elif was_on:
-        server.ask(statements.scheduler("ON"))
+        server.ask(statements.set_event_scheduler_statement("ON"))
 
 
 def replicated(server: Server) -> list[Table]:
     """List the scheduled events that are disabled because they arrived through replication."""
-    return list(_events(server, _REPLICATED))
+    return list(_read_events_with_status(server, _REPLICATED_EVENT_STATUSES))
 
 
 def named(events: Collection[Table]) -> str:
-    return plain(", ".join(map(str, events)), 300)
+    return escape_and_truncate(", ".join(map(str, events)), 300)
 
 
-def _events(server: Server, statuses: frozenset[str]) -> dict[Table, Row]:
+def _read_events_with_status(server: Server, statuses: frozenset[str]) -> dict[Table, Row]:
     return {
-        Table(row["db"], row["name"]): row for row in server.ask(_ALL) if row["status"] in statuses
+        Table(row["db"], row["name"]): row
+        for row in server.ask(_SCHEDULED_EVENTS_QUERY)
+        if row["status"] in statuses
     }
 
 
-def _alter(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
+def _set_event_status(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
     """Set the status of scheduled events, and yield a message for each failure.
 
     Each event's definer and character set are passed explicitly, because ALTER EVENT would replace
@@ -101,8 +110,12 @@ def _alter(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
     with closing(server.twin()) as session:
         for row in rows:
             user, _, host = str(row["definer"]).rpartition("@")
-            definer = f"{sql_name(user)}@{sql_name(host)}" if host else sql_name(user)
-            event = f"{sql_name(row['db'])}.{sql_name(row['name'])}"
+            definer = (
+                f"{quote_sql_identifier(user)}@{quote_sql_identifier(host)}"
+                if host
+                else quote_sql_identifier(user)
+            )
+            event = f"{quote_sql_identifier(row['db'])}.{quote_sql_identifier(row['name'])}"
             statement = f"ALTER DEFINER = {definer} EVENT {event} {status}"
             if not (statement.isascii() or str(row["charset"]).startswith("utf8")):
                 yield f"run in {row['charset']} at {server.address}, unlogged: {statement}"

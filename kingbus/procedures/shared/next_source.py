@@ -11,9 +11,9 @@ from kingbus.api_types import CandidateData, Failover, FailoverData
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-ASK_SECONDS_MAX = 30.0
+API_REQUEST_SECONDS_MAX = 30.0
 CONFLICT = 409
-SOURCE_REFUSED = 502
+SOURCE_REFUSED_HTTP_STATUS = 502
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +30,7 @@ class Request:
     promotion: int = 0
     """The id of the promotion to which this failover belongs, or 0."""
 
-    def _body(self) -> Failover:
+    def _build_request_body(self) -> Failover:
         """Build the request body from the fields that are set, because members of version 0.2.0
         refuse unknown fields.
         """
@@ -56,7 +56,7 @@ class Request:
             # become the source.
             send_password=True,
             channel=self.channel,
-            seconds=ASK_SECONDS_MAX,
+            seconds=API_REQUEST_SECONDS_MAX,
         )
         return found
 
@@ -67,7 +67,7 @@ class Request:
         from kingbus.admin.api.client import AdminApiError
 
         try:
-            return api.put_binlog_syncer_failover(self._body(), channel=self.channel)
+            return api.put_binlog_syncer_failover(self._build_request_body(), channel=self.channel)
         except AdminApiError as error:
             if not (is_repeatable and error.code == ALREADY_SOURCE):
                 raise

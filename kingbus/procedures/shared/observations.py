@@ -30,7 +30,7 @@ def is_temporary(link: ReplicaStatus) -> bool:
     """Return whether the replication channel is a temporary channel of a promotion or of a trial
     login.
     """
-    return link.user.startswith(relay_users.PROMOTION) or link.name == PROBE_CHANNEL
+    return link.user.startswith(relay_users.PROMOTION_USER_PREFIX) or link.name == PROBE_CHANNEL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

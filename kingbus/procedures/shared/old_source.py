@@ -23,31 +23,31 @@ from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-LOGIN_SECONDS: Final = 1.0
+LOGIN_TIMEOUT_SECONDS: Final = 1.0
 """The timeout of a login, and so the delay that a frozen server causes."""
-PROMPT_SECONDS: Final = 0.2
-ANSWER_SECONDS: Final = 3.0
-GRACE_SECONDS: Final = 1.0
+QUICK_RESPONSE_SECONDS: Final = 0.2
+QUERY_TIMEOUT_SECONDS: Final = 3.0
+READ_ONLY_LOCK_WAIT_SECONDS: Final = 1.0
 """How long the change to read-only may wait for running statements. All other writes are blocked
 during that wait.
 """
 FENCE_SECONDS_MAX: Final = 10
-RETRY_SECONDS: Final = 10.0
+READ_ONLY_RETRY_SECONDS: Final = 10.0
 """The pause between attempts to make the server read-only while the same sessions are in the way.
 Each attempt blocks all writes.
 """
 
-_SHUT_TRIES: Final = 2
+_READ_ONLY_ATTEMPTS: Final = 2
 _LOCK_WAIT_TIMEOUT: Final = 1205
-_NO_ACCOUNT: Final = frozenset((1045, 1130, 1698))
-_NO_SUCH_SESSION: Final = 1094
-_READING: Final = frozenset(
+_ACCESS_DENIED_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
+_ER_NO_SUCH_THREAD: Final = 1094
+_READING_THREAD_STATES: Final = frozenset(
     ("executing", "Sending data", "Sending to client", "Writing to net", "User sleep")
 )
-_SERVERS_OWN: Final = frozenset(("system user", "event_scheduler"))
-_BLOCKED: Final = frozenset(
+_INTERNAL_THREAD_USERS: Final = frozenset(("system user", "event_scheduler"))
+_GLOBAL_LOCK_WAIT_STATES: Final = frozenset(
     ("Waiting for backup lock", "Waiting for global read lock", "Waiting for commit lock")
 )
 
@@ -94,7 +94,7 @@ class OldSource:
         result.
         """
         if self._asked is None:
-            self._asked = in_background(self._ask)
+            self._asked = run_in_daemon_thread(self._ask)
         return self._asked
 
     def observe(self, *, candidate: str) -> OldSourceState:
@@ -122,23 +122,25 @@ class OldSource:
             self._server.close()
 
     def _ask(self) -> OldSourceState:
-        answer = in_background(lambda: self._answer(otherwise=Reachability.LOST))
+        answer = run_in_daemon_thread(lambda: self._read_server_state(otherwise=Reachability.LOST))
         # If the server is slow, ask the relay in parallel whether it reaches the server, so that a
         # frozen server costs one timeout instead of two.
         is_heard = (
-            None if wait([answer], timeout=PROMPT_SECONDS).done else in_background(self._is_heard)
+            None
+            if wait([answer], timeout=QUICK_RESPONSE_SECONDS).done
+            else run_in_daemon_thread(self._is_heard)
         )
         found = answer.result()
         if (
             found.reach is Reachability.LOST
-            and (is_heard or in_background(self._is_heard)).result()
+            and (is_heard or run_in_daemon_thread(self._is_heard)).result()
         ):
             # The relay reaches the server, so try again on a new connection with a longer timeout.
             self._server = self._server.twin()
-            return self._answer(otherwise=Reachability.HIDDEN)
+            return self._read_server_state(otherwise=Reachability.HIDDEN)
         return found
 
-    def _answer(self, *, otherwise: Reachability) -> OldSourceState:
+    def _read_server_state(self, *, otherwise: Reachability) -> OldSourceState:
         self._is_locked &= self._server.is_connected
         found = OldSourceState(
             reach=Reachability.ANSWERS, address=self.address, is_locked=self._is_locked
@@ -151,7 +153,9 @@ class OldSource:
             reach = otherwise if isinstance(error, ServerLostError) else Reachability.HIDDEN
             if isinstance(error, ServerRefusedError) and error.is_full:
                 reach = Reachability.FULL
-            lacks = isinstance(error, ServerRefusedError) and error.code in _NO_ACCOUNT
+            lacks = (
+                isinstance(error, ServerRefusedError) and error.code in _ACCESS_DENIED_ERROR_CODES
+            )
             return OldSourceState(
                 reach=reach, address=self.address, why=str(error), lacks_account=lacks
             )
@@ -168,11 +172,11 @@ class OldSource:
         """
         if not kills and self._has_same_blockers():
             return self._describe_blockers()
-        seconds = FENCE_SECONDS_MAX if kills else int(GRACE_SECONDS)
+        seconds = FENCE_SECONDS_MAX if kills else int(READ_ONLY_LOCK_WAIT_SECONDS)
         fencing = [f"SET SESSION lock_wait_timeout = {seconds}", statements.fence(state.dialect)]
         if state.dialect.is_mariadb:
             if state.runs_events:
-                fencing.append(statements.scheduler("OFF"))
+                fencing.append(statements.set_event_scheduler_statement("OFF"))
             fencing.append("FLUSH TABLES WITH READ LOCK")
         try:
             if kills:
@@ -187,8 +191,10 @@ class OldSource:
                 self._server.perform(
                     statements.unfence_statements(look(self._server), SettingsBeforeFence.of(state))
                 )
-            self._holders = {int(row["Id"]): row for row in _long_sessions(self._server)}
-            self._retry_at = time.monotonic() + RETRY_SECONDS
+            self._holders = {
+                int(row["Id"]): row for row in _list_long_running_sessions(self._server)
+            }
+            self._retry_at = time.monotonic() + READ_ONLY_RETRY_SECONDS
             return self._describe_blockers()
         self._is_locked = state.dialect.is_mariadb
         return ""
@@ -197,7 +203,7 @@ class OldSource:
         """Make a server that is no longer the source read-only, killing any sessions that are in
         the way. Return the server's new state.
         """
-        for _ in range(_SHUT_TRIES):
+        for _ in range(_READ_ONLY_ATTEMPTS):
             state = look(self._server)
             if "super_read_only" in state.guards:
                 return state
@@ -208,7 +214,7 @@ class OldSource:
                 if "read_only" not in state.guards:
                     self._report(f"{self.address} is read-only")
                 return look(self._server)
-        rights.check(state, rights.END_SESSIONS)
+        rights.check(state, rights.KILL_SESSIONS_PRIVILEGES)
         raise PromotionError(why, hint="see SHOW PROCESSLIST there")
 
     def unlock(self) -> None:
@@ -220,13 +226,18 @@ class OldSource:
     def _has_same_blockers(self) -> bool:
         if time.monotonic() >= self._retry_at:
             return False
-        return self._holders.keys() <= {int(row["Id"]) for row in _long_sessions(self._server)}
+        return self._holders.keys() <= {
+            int(row["Id"]) for row in _list_long_running_sessions(self._server)
+        }
 
     def _describe_blockers(self) -> str:
         rows = list(self._holders.values())
-        if any(map(_awaits_replica, rows)):
+        if any(map(_is_waiting_for_semi_sync_ack, rows)):
             return f"commits at {self.address} wait for semi-sync, and hold up read_only"
-        named = [f"{row['Id']} of {plain(str(row['User']))} ({row['Time']} s)" for row in rows[:5]]
+        named = [
+            f"{row['Id']} of {escape_and_truncate(str(row['User']))} ({row['Time']} s)"
+            for row in rows[:5]
+        ]
         who = f"session {', '.join(named)}" if named else "a session that has locked tables"
         return f"read_only is held up at {self.address}, by {who}"
 
@@ -234,11 +245,11 @@ class OldSource:
         server = self._server
         own = int(server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
         with contextlib.closing(self._open_second_connection()) as other:
-            fenced = in_background(
+            fenced = run_in_daemon_thread(
                 lambda: server.perform(fencing, seconds=2 * FENCE_SECONDS_MAX + 1)
             )
             try:
-                if not _finishes_soon(fenced):
+                if not _finishes_within_grace_period(fenced):
                     self._kill_blocking_sessions(other, state, fenced, own)
                 fenced.result()
             finally:
@@ -278,13 +289,15 @@ class OldSource:
         # statement is an administrator's.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
             self._server.ask("SET GLOBAL tx_read_only = ON")
-        _kill(self._server, [int(row["Id"]) for row in blocked])
+        _kill_sessions(self._server, [int(row["Id"]) for row in blocked])
 
-    def end_sessions(self) -> None:
+    def kill_other_sessions(self) -> None:
         """Kill all other client sessions. Call this only after `shut`, when no session waits for
         semi-sync.
         """
-        _kill(self._server, [int(row["Id"]) for row in _clients(self._server)])
+        _kill_sessions(
+            self._server, [int(row["Id"]) for row in _list_client_sessions(self._server)]
+        )
 
     def _kill_blocking_sessions(
         self, other: Server, state: Facts, fenced: Future[None], own: int
@@ -296,7 +309,11 @@ class OldSource:
         ended: set[int] = set()
 
         def sessions() -> list[Row]:
-            return [row for row in _clients(other) if row["Id"] != own and row["Id"] not in ended]
+            return [
+                row
+                for row in _list_client_sessions(other)
+                if row["Id"] != own and row["Id"] not in ended
+            ]
 
         # Kill active sessions first, and idle ones in a second round, since an idle session may
         # hold LOCK TABLES or commit later.
@@ -307,15 +324,18 @@ class OldSource:
                 [
                     row
                     for row in rows
-                    if not _awaits_replica(row) and not (spares_idle and row["Command"] == "Sleep")
+                    if not _is_waiting_for_semi_sync_ack(row)
+                    and not (spares_idle and row["Command"] == "Sleep")
                 ],
             )
-            if not any(map(_awaits_replica, rows)) and _finishes_soon(fenced):
+            if not any(map(_is_waiting_for_semi_sync_ack, rows)) and _finishes_within_grace_period(
+                fenced
+            ):
                 return
         # One session waits for semi-sync on behalf of a whole group of commits. If it ended first,
         # the others would be confirmed although no replica has them.
         rows = sessions()
-        waiting = [row for row in rows if _awaits_replica(row)]
+        waiting = [row for row in rows if _is_waiting_for_semi_sync_ack(row)]
         is_hidden = not rights.sees_all_sessions(state)
         if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
             # Leave the waiting commits alone, because there may be a committing session that this
@@ -328,35 +348,35 @@ class OldSource:
         now = other.semi_sync()
         if now is not None and now.waiting and time.monotonic() < pending_until:
             try:
-                other.ask(statements.switch(state.semi_sync, "OFF"))
-                wait([fenced], timeout=GRACE_SECONDS)
+                other.ask(statements.set_semi_sync_statement(state.semi_sync, "OFF"))
+                wait([fenced], timeout=READ_ONLY_LOCK_WAIT_SECONDS)
             finally:
-                other.ask(statements.switch(state.semi_sync, "ON"))
-                other.perform(statements.marker_statements(state))
+                other.ask(statements.set_semi_sync_statement(state.semi_sync, "ON"))
+                other.perform(statements.persist_config_marker_statements(state))
 
     def _end(self, other: Server, rows: Iterable[Row]) -> set[int]:
-        if ended := _kill(other, [int(row["Id"]) for row in rows]):
+        if ended := _kill_sessions(other, [int(row["Id"]) for row in rows]):
             self._report(f"read_only is held up at {self.address}; sessions ended: {len(ended)}")
         return ended
 
     def _sessions_waiting_for_lock(self) -> list[Row]:
-        rows = _clients(self._server) if self._is_locked else []
-        return [row for row in rows if row["State"] in _BLOCKED]
+        rows = _list_client_sessions(self._server) if self._is_locked else []
+        return [row for row in rows if row["State"] in _GLOBAL_LOCK_WAIT_STATES]
 
 
-def end_commits(server: Server) -> None:
+def kill_committing_sessions(server: Server) -> None:
     """Disconnect the clients whose commits may be waiting for semi-sync.
 
     Idle sessions and readers stay connected. This function needs no second connection.
     """
-    rows = [row for row in _clients(server) if _may_be_writing(row)]
+    rows = [row for row in _list_client_sessions(server) if _may_be_writing(row)]
     # Kill the session that waits on behalf of a commit group last, or the group's other commits
     # would be confirmed.
-    for row in sorted(rows, key=_awaits_replica):
+    for row in sorted(rows, key=_is_waiting_for_semi_sync_ack):
         try:
             server.ask(f"KILL CONNECTION {row['Id']}")
         except ServerRefusedError as error:
-            if error.code != _NO_SUCH_SESSION:
+            if error.code != _ER_NO_SUCH_THREAD:
                 raise
 
 
@@ -365,10 +385,10 @@ def _may_be_writing(row: Row) -> bool:
         return False
     # The state counts too, since a SELECT commits if it calls a function that writes.
     is_query = str(row["Info"]).lstrip().upper().startswith("SELECT")
-    return not (is_query and row["State"] in _READING)
+    return not (is_query and row["State"] in _READING_THREAD_STATES)
 
 
-def _clients(server: Server) -> list[Row]:
+def _list_client_sessions(server: Server) -> list[Row]:
     """List the other client sessions, leaving out binlog dumps and the server's own threads.
 
     A session shown as `Killed` is included: on MariaDB it may only have received KILL QUERY, and
@@ -379,28 +399,31 @@ def _clients(server: Server) -> list[Row]:
         row
         for row in server.ask("SHOW PROCESSLIST")
         if row["Id"] != own
-        and row["User"] not in _SERVERS_OWN
+        and row["User"] not in _INTERNAL_THREAD_USERS
         and not str(row["Command"]).startswith(("Binlog Dump", "Daemon"))
     ]
 
 
-def _long_sessions(server: Server) -> list[Row]:
+def _list_long_running_sessions(server: Server) -> list[Row]:
     """List the sessions whose statement has run for a second or more, the oldest first."""
-    rows = [row for row in _clients(server) if row["Command"] != "Sleep" and row["Time"]]
+    rows = [
+        row for row in _list_client_sessions(server) if row["Command"] != "Sleep" and row["Time"]
+    ]
     return sorted(
-        (row for row in rows if row["State"] not in _BLOCKED), key=lambda row: -row["Time"]
+        (row for row in rows if row["State"] not in _GLOBAL_LOCK_WAIT_STATES),
+        key=lambda row: -row["Time"],
     )
 
 
-def _awaits_replica(row: Row) -> bool:
+def _is_waiting_for_semi_sync_ack(row: Row) -> bool:
     return "semi-sync ACK" in str(row["State"])
 
 
 def _may_be_committing(row: Row) -> bool:
-    return row["Command"] != "Sleep" and row["State"] not in _BLOCKED
+    return row["Command"] != "Sleep" and row["State"] not in _GLOBAL_LOCK_WAIT_STATES
 
 
-def _kill(server: Server, ids: Iterable[int]) -> set[int]:
+def _kill_sessions(server: Server, ids: Iterable[int]) -> set[int]:
     """Kill sessions, and return the ids of those for which the server allowed it."""
     ended = set()
     for session in ids:
@@ -410,11 +433,11 @@ def _kill(server: Server, ids: Iterable[int]) -> set[int]:
     return ended
 
 
-def _finishes_soon(future: Future[None]) -> bool:
-    return bool(wait([future], timeout=GRACE_SECONDS).done)
+def _finishes_within_grace_period(future: Future[None]) -> bool:
+    return bool(wait([future], timeout=READ_ONLY_LOCK_WAIT_SECONDS).done)
 
 
-def in_background(work: Callable[[], _T]) -> Future[_T]:
+def run_in_daemon_thread(work: Callable[[], _T]) -> Future[_T]:
     """Run `work` in a daemon thread, which does not keep the command from exiting, and return its
     future.
     """

@@ -6,7 +6,7 @@ from kingbus.procedures.shared import statements
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
 
-SEAL_SECONDS_MAX: Final = 2
+READ_ONLY_WAIT_SECONDS_MAX: Final = 2
 
 
 def install_semi_sync(server: Server, state: Facts) -> None:
@@ -19,5 +19,5 @@ def install_semi_sync(server: Server, state: Facts) -> None:
         if statements.is_super_read_only(state):
             # A long statement of the applier can block `super_read_only`. If so, `read_only` is
             # still on.
-            server.ask(f"SET SESSION lock_wait_timeout = {SEAL_SECONDS_MAX}")
+            server.ask(f"SET SESSION lock_wait_timeout = {READ_ONLY_WAIT_SECONDS_MAX}")
             server.attempt("SET GLOBAL super_read_only = ON")

@@ -26,7 +26,9 @@ def has_started_read_only(facts: Facts) -> bool:
     return bool(facts.guards) and not facts.guards & facts.set_by_hand
 
 
-def would_reopen_unprotected(relay: RelayState, before: SettingsBeforeFence, facts: Facts) -> bool:
+def would_write_without_semi_sync(
+    relay: RelayState, before: SettingsBeforeFence, facts: Facts
+) -> bool:
     """Tell whether undoing a fence would let the source confirm commits without the relay.
 
     That happens if the source has restarted during the promotion and has forgotten semi-sync. The

@@ -15,11 +15,11 @@ from kingbus.procedures.shared.observations import (
     Schedule,
     SettingsBeforeFence,
 )
-from kingbus.state.promotion import BEGUN
+from kingbus.state.promotion import PROMOTION_BEGUN
 from kingbus.statements.statement import Table
 
 
-class Records:
+class PromotionRecordStore:
     """Stores the progress of a promotion.
 
     All methods block and raise AdminApiError. The error's code is OTHER_PROMOTION if another
@@ -43,7 +43,10 @@ class Records:
         """Record a new promotion, or continue an unfinished promotion of the same candidate."""
         if not relay.keeps_promotions:
             return PromotionRecord(
-                state=BEGUN, replaces=relay.source, candidate=candidate, had_semi_sync=has_semi_sync
+                state=PROMOTION_BEGUN,
+                replaces=relay.source,
+                candidate=candidate,
+                had_semi_sync=has_semi_sync,
             )
         body: api_types.BeginPromotion = {
             "candidate": candidate,
@@ -54,12 +57,14 @@ class Records:
         }
         if abandons and relay.promotion is not None:
             body["abandons"] = relay.promotion.id
-        return record_of(self._member.api.post_binlog_syncer_promotion(body, channel=self._channel))
+        return parse_promotion_record(
+            self._member.api.post_binlog_syncer_promotion(body, channel=self._channel)
+        )
 
     def advance(self, record: PromotionRecord, state: str) -> PromotionRecord:
         return self._put(record, {"state": state}) if record.id else replace(record, state=state)
 
-    def confirm_last(self, record: PromotionRecord) -> None:
+    def check_is_latest_promotion(self, record: PromotionRecord) -> None:
         """Raise ConcurrentPromotionError if another promotion has begun since this one."""
         if not record.id:
             return
@@ -85,15 +90,17 @@ class Records:
             "were_on": sorted(before.were_on),
             "persisted": before.persisted,
         }
-        events = None if schedule is None else schedule_body(schedule)
+        events = None if schedule is None else serialize_event_schedule(schedule)
         return self._put(record, {"state": record.state, "fenced": server, "schedule": events})
 
     def _put(self, record: PromotionRecord, fields: dict[str, Any]) -> PromotionRecord:
         body = cast("api_types.AdvancePromotion", {"id": record.id, **fields})
-        return record_of(self._member.api.put_binlog_syncer_promotion(body, channel=self._channel))
+        return parse_promotion_record(
+            self._member.api.put_binlog_syncer_promotion(body, channel=self._channel)
+        )
 
 
-def record_of(data: api_types.PromotionData) -> PromotionRecord:
+def parse_promotion_record(data: api_types.PromotionData) -> PromotionRecord:
     return PromotionRecord(
         id=data["id"],
         state=data["state"],
@@ -109,18 +116,18 @@ def record_of(data: api_types.PromotionData) -> PromotionRecord:
             )
             for each in data["fenced"]
         ),
-        schedule=schedule_of(data["schedule"]),
+        schedule=parse_event_schedule(data["schedule"]),
     )
 
 
-def schedule_of(data: api_types.ScheduleData | None) -> Schedule | None:
+def parse_event_schedule(data: api_types.ScheduleData | None) -> Schedule | None:
     if data is None:
         return None
     events = tuple(Table(each["database"], each["name"]) for each in data["events"])
     return Schedule(is_on=data["is_on"], events=events)
 
 
-def schedule_body(schedule: Schedule) -> api_types.Schedule:
+def serialize_event_schedule(schedule: Schedule) -> api_types.Schedule:
     return {
         "is_on": schedule.is_on,
         "events": [{"database": event.schema, "name": event.name} for event in schedule.events],

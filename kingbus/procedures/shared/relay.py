@@ -25,19 +25,19 @@ from kingbus.procedures.shared import relay_users, sightings
 from kingbus.procedures.shared.next_source import CONFLICT, Request
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_read_only_by_operator
-from kingbus.procedures.shared.record import record_of
+from kingbus.procedures.shared.record import parse_promotion_record
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
 from kingbus.source.choice.fitness import Judgement
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import Instance
 
-ASK_SECONDS_MAX: Final = 10.0
-HEAR_SECONDS_MAX: Final = 0.8
-_UNKNOWN_FIELD: Final = 400
+API_REQUEST_SECONDS_MAX: Final = 10.0
+REACHABILITY_TEST_SECONDS_MAX: Final = 0.8
+_HTTP_BAD_REQUEST: Final = 400
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
-_NO_SOURCE: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
+_EMPTY_SOURCE_RECORD: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
 
 
 class Relay:
@@ -48,7 +48,7 @@ class Relay:
         self._request = request
         self._channel = request.channel
         self.sources = member.api.get_binlog_server_nodes(
-            channel=self._channel, seconds=ASK_SECONDS_MAX
+            channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
         )
         if self.sources.get("by_position"):
             raise PromotionError("without GTIDs it is unknown where to continue at another server")
@@ -56,7 +56,7 @@ class Relay:
 
     def state(self) -> RelayState:
         status = self._member.api.get_binlog_syncer_status(
-            channel=self._channel, seconds=ASK_SECONDS_MAX
+            channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
         )
         return relay_state(status, self.sources["nodes"], to=self._request.to)
 
@@ -79,7 +79,10 @@ class Relay:
         """
         with suppress(AdminApiError):
             found = self._member.api.get_binlog_syncer_candidates(
-                to=address, accept_loss=True, channel=self._channel, seconds=HEAR_SECONDS_MAX
+                to=address,
+                accept_loss=True,
+                channel=self._channel,
+                seconds=REACHABILITY_TEST_SECONDS_MAX,
             )
             return any(each["verdict"] != "unreachable" for each in found)
         return False
@@ -97,9 +100,9 @@ class Relay:
         """Report a source's start time and durability settings to the relay. Return why the server
         may have lost rows in a crash, or "" if there is no such reason.
         """
-        return sightings.report_start(self._member, self._channel, server, facts)
+        return sightings.report_server_start(self._member, self._channel, server, facts)
 
-    def keep_tls(self, tls: Mapping[str, str]) -> None:
+    def store_candidate_tls_settings(self, tls: Mapping[str, str]) -> None:
         """Store the TLS settings that the candidate will use if it later rejoins as a replica."""
         body: EditInstance = {"address": self._request.to, "tls": dict(tls)}
         self._member.api.put_instances(body, channel=self._channel)
@@ -120,10 +123,10 @@ class Relay:
                 self._member.api.put_instances(body, channel=self._channel)
             except AdminApiError as error:
                 # Ignore the refusal by a node of version 0.4.0, which does not know this field.
-                if error.status != _UNKNOWN_FIELD:
+                if error.status != _HTTP_BAD_REQUEST:
                     raise
 
-    def note_reopened(self, relay: RelayState, address: str) -> None:
+    def record_source_writable_again(self, relay: RelayState, address: str) -> None:
         """Record that calling off the promotion made the source writable again, so that a later
         read-only state is attributed to an operator.
 
@@ -156,28 +159,32 @@ class Relay:
 
         `otherwise` is the advice for an account that may not manage users.
         """
-        return relay_users.choose(prefix, server_id, self._channel, self._users(otherwise))
+        return relay_users.choose(
+            prefix, server_id, self._channel, self._fetch_relay_users(otherwise)
+        )
 
-    def _users(self, otherwise: str) -> list[UserData]:
+    def _fetch_relay_users(self, otherwise: str) -> list[UserData]:
         try:
-            return self._member.api.get_users(seconds=ASK_SECONDS_MAX)
+            return self._member.api.get_users(seconds=API_REQUEST_SECONDS_MAX)
         except AdminApiError as error:
             if error.status != _FORBIDDEN:
                 raise
             if not self._channel:
-                raise self._lacks_role(otherwise) from error
+                raise self._missing_admin_role_error(otherwise) from error
             # Ask again for this channel alone, because the API account may be limited to it.
-            return self._users_of_channel(otherwise)
+            return self._fetch_channel_users(otherwise)
 
-    def _users_of_channel(self, otherwise: str) -> list[UserData]:
+    def _fetch_channel_users(self, otherwise: str) -> list[UserData]:
         try:
-            return self._member.api.get_users(channel=self._channel, seconds=ASK_SECONDS_MAX)
+            return self._member.api.get_users(
+                channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
+            )
         except AdminApiError as error:
             if error.status != _FORBIDDEN:
                 raise
-            raise self._lacks_role(otherwise) from error
+            raise self._missing_admin_role_error(otherwise) from error
 
-    def _lacks_role(self, otherwise: str) -> PromotionError:
+    def _missing_admin_role_error(self, otherwise: str) -> PromotionError:
         return PromotionError(
             f"{self._request.to} must be attached to the relay, and creating a user for "
             "that needs the role admin",
@@ -205,7 +212,7 @@ class Relay:
     def drop_user(self, prefix: str, server_id: int) -> str:
         """Drop the user that `create_user` has made. Return its name, or "" if there is none."""
         try:
-            users = self._users(otherwise="")
+            users = self._fetch_relay_users(otherwise="")
         except PromotionError:
             # There is nothing to drop, because an account that may not list users cannot have
             # created this one.
@@ -224,7 +231,7 @@ class Relay:
         return name
 
 
-def is_safety_pending(status: SyncerStatusData) -> bool:
+def is_commit_safety_unrecorded(status: SyncerStatusData) -> bool:
     """Return whether semi-sync is active, but the cluster has not yet recorded whether the relay
     has all confirmed commits. The result is False for leaders of older versions, which do not
     report this.
@@ -233,17 +240,19 @@ def is_safety_pending(status: SyncerStatusData) -> bool:
     return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided
 
 
-def await_safety(member: Member, channel: str) -> list[str]:
+def wait_for_commit_safety_record(member: Member, channel: str) -> list[str]:
     """Wait until the next failover could rely on the new source's semi-sync. Return a note for the
     operator if the wait fails.
     """
 
     def turn() -> str | None:
-        status = member.api.get_binlog_syncer_status(channel=channel, seconds=ASK_SECONDS_MAX)
-        return "the log" if is_safety_pending(status) else None
+        status = member.api.get_binlog_syncer_status(
+            channel=channel, seconds=API_REQUEST_SECONDS_MAX
+        )
+        return "the log" if is_commit_safety_unrecorded(status) else None
 
     try:
-        Loop(member, ASK_SECONDS_MAX, lambda _: None).run(turn)
+        Loop(member, API_REQUEST_SECONDS_MAX, lambda _: None).run(turn)
     except KingbusError:
         return ["the relay has not seen yet that commits are safe: kingbus source status"]
     return []
@@ -270,7 +279,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         "semi_sync": status.get("source_semi_sync"),
     }
     sources = [each for each in (own, *retired) if each["mysql_addr"] != to]
-    former = sources[0] if sources else _NO_SOURCE
+    former = sources[0] if sources else _EMPTY_SOURCE_RECORD
     # A source that was lost right after its promotion has no recorded semi-sync settings, so use
     # its predecessor's. Skip predecessors with semi-sync off, because a demotion switches it off.
     earlier = (each.get("semi_sync") or {} for each in retired)
@@ -296,9 +305,9 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         ),
         own=frozenset(
             {str(Address(host=node["host"], port=node["port"])) for node in nodes}
-            | {status["syncer_uuid"].lower(), identity_of("", status["syncer_id"])}
+            | {status["syncer_uuid"].lower(), derive_server_identity("", status["syncer_id"])}
         )
-        - {"", identity_of("", 0)},
+        - {"", derive_server_identity("", 0)},
         upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
         retired=frozenset(each.get("server_uuid") or "" for each in retired),
         source=present,
@@ -308,5 +317,5 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         is_rolled_back=former.get("server_uuid") in status.get("differing", ()),
         keeps_instances=status.get("keeps_instances", False),
         keeps_promotions=status.get("keeps_promotions", False),
-        promotion=record_of(last) if (last := status.get("promotion")) else None,
+        promotion=parse_promotion_record(last) if (last := status.get("promotion")) else None,
     )

@@ -13,16 +13,16 @@ from typing import Final
 from kingbus.api_types import UserData
 from kingbus.errors import KingbusError
 
-REPLICA: Final = "replica_"
+REPLICA_USER_PREFIX: Final = "replica_"
 """The prefix of the user with which a server replicates from the relay."""
-PROMOTION: Final = "promotion_"
+PROMOTION_USER_PREFIX: Final = "promotion_"
 """The prefix of the user with which a candidate catches up during its promotion."""
-PROBE: Final = "probe_"
+PROBE_USER_PREFIX: Final = "probe_"
 """The prefix of the user with which a server tries to log in before it is attached."""
-NAME_ONE: Final = "name one with --replica-user"
+REPLICA_USER_OPTION_HINT: Final = "name one with --replica-user"
 """The advice for an operator who may not create users."""
 
-_CHARACTERS_MAX: Final = 32
+_USER_NAME_CHARS_MAX: Final = 32
 """MySQL's limit for the name of a user."""
 
 
@@ -37,7 +37,7 @@ def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData
     short = f"{prefix}{server_id}"
     hashed = f"{short}_{sha256(channel.encode()).hexdigest()[:8]}"
     usual = f"{short}_{channel}" if channel else short
-    names = [name for name in (usual, hashed) if len(name) <= _CHARACTERS_MAX]
+    names = [name for name in (usual, hashed) if len(name) <= _USER_NAME_CHARS_MAX]
     for name in (*names, short):
         accounts = [user for user in users if user["name"] == name]
         if accounts and all(_is_reusable(user, channel) for user in accounts):
@@ -47,7 +47,7 @@ def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData
         return free[0]
     raise KingbusError(
         f"the relay's users {' and '.join(names)} exist already, and serve another purpose",
-        hint=NAME_ONE,
+        hint=REPLICA_USER_OPTION_HINT,
     )
 
 
@@ -62,5 +62,5 @@ def is_created(name: str, server_id: int) -> bool:
     """Return whether `name` is a user name that `choose` generates for the replica with this server
     id.
     """
-    short = f"{REPLICA}{server_id}"
+    short = f"{REPLICA_USER_PREFIX}{server_id}"
     return name == short or name.startswith(f"{short}_")

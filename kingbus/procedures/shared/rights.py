@@ -5,27 +5,31 @@ from typing import Final
 from kingbus.procedures.shared.observations import PromotionError
 from kingbus.servers.facts import Facts
 from kingbus.servers.privileges import (
-    EXPLAIN_WORKERS,
+    GROUP_MEMBERS_PRIVILEGES,
     INSTALL_PLUGIN,
     PROMOTE,
-    SEE_GROUP,
     SEE_REPLICATION,
-    SET_VARIABLES,
-    Needs,
+    SET_VARIABLES_PRIVILEGE,
+    WORKER_STATUS_PRIVILEGES,
     PrivilegeNeed,
+    PrivilegeNeeds,
 )
 
-_LOCK: Final = PrivilegeNeed(
+_GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeNeed(
     purpose="hold up the writes of administrators",
     mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
 )
 
-SWITCH: Final[Needs] = (SET_VARIABLES,)
+SEMI_SYNC_SWITCH_PRIVILEGES: Final[PrivilegeNeeds] = (SET_VARIABLES_PRIVILEGE,)
 """The privileges needed to switch semi-sync on or off at a source."""
-FENCE: Final[Needs] = (*SEE_REPLICATION, SET_VARIABLES, _LOCK)
+FENCE: Final[PrivilegeNeeds] = (
+    *SEE_REPLICATION,
+    SET_VARIABLES_PRIVILEGE,
+    _GLOBAL_READ_LOCK_PRIVILEGE,
+)
 """The privileges needed to make a server read-only."""
-INSTALL: Final = INSTALL_PLUGIN
-END_SESSIONS: Final[Needs] = (
+INSTALL_PLUGIN_PRIVILEGES: Final = INSTALL_PLUGIN
+KILL_SESSIONS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")
     ),
@@ -34,7 +38,7 @@ END_SESSIONS: Final[Needs] = (
 """The privileges needed to kill sessions. They are not checked beforehand: without them, the
 promotion waits for the sessions to end.
 """
-END_COMMITS: Final[Needs] = (
+KILL_COMMITS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="end the commits that wait",
         both=("PROCESS",),
@@ -42,7 +46,7 @@ END_COMMITS: Final[Needs] = (
         mariadb=("CONNECTION ADMIN",),
     ),
 )
-MOVE_EVENTS: Final[Needs] = (
+MOVE_EVENTS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="move scheduled events",
         both=("EVENT",),
@@ -56,10 +60,16 @@ Without `EVENT`, the promotion cannot see the events, and reports that in a note
 """
 
 ALWAYS: Final = PROMOTE + FENCE
-SOMETIMES: Final = END_SESSIONS + MOVE_EVENTS + INSTALL + SEE_GROUP + EXPLAIN_WORKERS
+SOMETIMES: Final = (
+    KILL_SESSIONS_PRIVILEGES
+    + MOVE_EVENTS_PRIVILEGES
+    + INSTALL_PLUGIN_PRIVILEGES
+    + GROUP_MEMBERS_PRIVILEGES
+    + WORKER_STATUS_PRIVILEGES
+)
 
 
-def check(server: Facts, needs: Needs) -> None:
+def check(server: Facts, needs: PrivilegeNeeds) -> None:
     """Raise PromotionError if the user lacks one of the privileges in `needs` at this server."""
     server.require(needs, error=PromotionError)
 

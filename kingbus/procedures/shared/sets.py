@@ -5,19 +5,19 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.servers.facts import Facts
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_NAMED_MAX: Final = 500
+_GTID_TEXT_CHARS_MAX: Final = 500
 
 
-def gtids_beyond(server: Facts, gtids: GtidSet, had: GtidSet) -> GtidSet:
+def subtract_known_gtids(server: Facts, gtids: GtidSet, had: GtidSet) -> GtidSet:
     """Return the part of `gtids` that is not in `had`. On MariaDB, only the last GTID of each
     domain is compared.
     """
     if server.dialect.flavor != MARIADB:
         return gtids.subtract(had)
-    return GtidSet.parse(str(Position.of(gtids).beyond(Position.of(had))))
+    return GtidSet.parse(str(Position.of(gtids).domains_ahead_of(Position.of(had))))
 
 
-def short(gtids: GtidSet) -> str:
-    return plain(str(gtids), _NAMED_MAX)
+def abbreviate_gtid_set(gtids: GtidSet) -> str:
+    return escape_and_truncate(str(gtids), _GTID_TEXT_CHARS_MAX)

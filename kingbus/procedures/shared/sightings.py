@@ -18,26 +18,28 @@ from kingbus.api_types import ServerSighting, SightingData
 from kingbus.procedures.member import Member
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
-from kingbus.servers.sighting import RowLossSigns, with_binlog
-from kingbus.source.choice.fitness import leads_to
-from kingbus.state.suspects import Sighting
+from kingbus.servers.sighting import RowLossSigns, add_binlog_evidence
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.suspects import ServerObservation
 
 ANSWER_SECONDS_MAX: Final = 5.0
-_NO_ROUTE: Final = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED})
-_UNSTORED: Final[SightingData] = {
+_UNKNOWN_ROUTE_HTTP_STATUSES: Final = frozenset(
+    {HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED}
+)
+_NOT_STORED_RESPONSE: Final[SightingData] = {
     "suspect": "",
     "suspect_number": 0,
     "is_stored": False,
     "wants_binlog": False,
     "shutdown_since": None,
 }
-_REPEAT_SECONDS: Final = 10.0
+_RESEND_INTERVAL_SECONDS: Final = 10.0
 """How long to wait before sending an observation of a server again, if the relay did not store it
 or could not fully examine it.
 """
 
 
-def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
+def build_server_observation(facts: Facts, ours: frozenset[str]) -> ServerObservation:
     """Extract a server's start time, flush settings and replication filters from its observed
     state.
 
@@ -51,40 +53,44 @@ def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
         filters=facts.filters,
         skips=facts.skips,
         lax_flushing=facts.lax_flushing,
-        links=[link for link in facts.links if leads_to(link, ours)],
+        links=[link for link in facts.links if channel_connects_to(link, ours)],
     ).sighting()
 
 
-def report_start(member: Member, channel: str, server: Server, facts: Facts) -> str:
+def report_server_start(member: Member, channel: str, server: Server, facts: Facts) -> str:
     """Report a server's start time and flush settings to the relay, but not its replication
     filters.
 
     Returns why the server's rows may differ from the source's, or "" if the server is not suspect.
     """
-    return send_sighting(member, channel, server, sighting_of(facts, frozenset()))["suspect"]
+    return send_server_observation(
+        member, channel, server, build_server_observation(facts, frozenset())
+    )["suspect"]
 
 
-def send_sighting(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
+def send_server_observation(
+    member: Member, channel: str, server: Server, sighting: ServerObservation
+) -> SightingData:
     """Send an observation of a server to the relay, and return the relay's answer.
 
     If the relay asks for details of the server's binary log, the observation is sent again with
     them. Raises AdminApiError and ServerError.
     """
 
-    def send(each: Sighting) -> SightingData:
+    def send(each: ServerObservation) -> SightingData:
         body = cast("ServerSighting", asdict(each))
         return member.api.put_instances_sighting(body, channel=channel, seconds=ANSWER_SECONDS_MAX)
 
     try:
         answer = send(sighting)
         if answer["wants_binlog"]:
-            sighting = with_binlog(server, sighting, since=answer["shutdown_since"])
+            sighting = add_binlog_evidence(server, sighting, since=answer["shutdown_since"])
             answer = send(sighting)
     except AdminApiError as error:
-        if error.status not in _NO_ROUTE and error.code != NO_SUCH_OPERATION:
+        if error.status not in _UNKNOWN_ROUTE_HTTP_STATUSES and error.code != NO_SUCH_OPERATION:
             raise
         # Treat the observation as not stored, because a node of version 0.4.0 lacks this API route.
-        return _UNSTORED
+        return _NOT_STORED_RESPONSE
     return answer
 
 
@@ -96,11 +102,13 @@ class SightingReporter:
     def __init__(self, member: Member, channel: str) -> None:
         self._member = member
         self._channel = channel
-        self._last: Sighting | None = None
+        self._last: ServerObservation | None = None
         self._suspect = ""
         self._repeat_at = math.inf
 
-    def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
+    def suspect(
+        self, server: Server, sighting: ServerObservation, *, recorded: str | None = None
+    ) -> str:
         """Report an observation of the server to the relay, and return why the server's rows may
         differ from the source's, or "".
 
@@ -109,8 +117,10 @@ class SightingReporter:
         """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:
-            answer = send_sighting(self._member, self._channel, server, sighting)
+            answer = send_server_observation(self._member, self._channel, server, sighting)
             is_settled = answer["is_stored"] and answer["shutdown_since"] is None
-            self._repeat_at = math.inf if is_settled else time.monotonic() + _REPEAT_SECONDS
+            self._repeat_at = (
+                math.inf if is_settled else time.monotonic() + _RESEND_INTERVAL_SECONDS
+            )
             self._last, self._suspect = sighting, answer["suspect"]
         return self._suspect

@@ -12,14 +12,14 @@ from kingbus.procedures.shared.observations import SettingsBeforeFence
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import MARKER_VALUE, SemiSync, plugin_for
+from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, SemiSync, semi_sync_plugin_for_version
 
-CHANNEL: Final = "kingbus_promotion"
+PROMOTION_CHANNEL_NAME: Final = "kingbus_promotion"
 """The name of the promotion's temporary replication channel. A separate channel leaves the settings
 of the other channels unchanged.
 """
 
-Undoable: TypeAlias = dict[str, list[str]]
+StatementsWithUndo: TypeAlias = dict[str, list[str]]
 """A sequence of statements, each mapped to the statements that undo it."""
 
 
@@ -32,7 +32,7 @@ def fence(dialect: Dialect) -> str:
     """
     if dialect.is_mariadb:
         return "SET GLOBAL read_only = ON"
-    return f"SET {dialect.lasting_scope} super_read_only = ON"
+    return f"SET {dialect.most_persistent_set_scope} super_read_only = ON"
 
 
 def unfence_statements(server: Facts, before: SettingsBeforeFence) -> list[str]:
@@ -53,11 +53,11 @@ def unfence_statements(server: Facts, before: SettingsBeforeFence) -> list[str]:
         if name in server.guards - before.were_on
     ]
     if "event_scheduler" in before.were_on and not server.runs_events:
-        statements.append(scheduler("ON"))
+        statements.append(set_event_scheduler_statement("ON"))
     return statements
 
 
-def scheduler(value: str) -> str:
+def set_event_scheduler_statement(value: str) -> str:
     return f"SET GLOBAL event_scheduler = {value}"
 
 
@@ -77,7 +77,7 @@ def installing(server: Facts) -> list[str]:
     """Build the statements that install the semi-sync plugin without enabling it. They lift
     `super_read_only`, but leave `read_only` on.
     """
-    install = plugin_for(server.dialect).installing
+    install = semi_sync_plugin_for_version(server.dialect).installing
     return (
         ["SET GLOBAL super_read_only = OFF", install] if is_super_read_only(server) else [install]
     )
@@ -87,11 +87,11 @@ def is_super_read_only(server: Facts) -> bool:
     return "super_read_only" in server.guards
 
 
-def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
+def set_semi_sync_statement(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
     return f"SET {scope} {semi_sync.variable('enabled')} = {value}"
 
 
-def marker_statements(server: Facts) -> list[str]:
+def persist_config_marker_statements(server: Facts) -> list[str]:
     """Build the statement that persists a marker if the server's configuration file enables
     semi-sync.
 
@@ -100,11 +100,11 @@ def marker_statements(server: Facts) -> list[str]:
     """
     if server.semi_sync is None or not server.configures_semi_sync:
         return []
-    return [f"SET PERSIST {server.semi_sync.marker} = {MARKER_VALUE}"]
+    return [f"SET PERSIST {server.semi_sync.marker} = {DEFAULT_TRACE_LEVEL}"]
 
 
-def switching_off(server: Facts) -> list[str]:
-    """Build the statements that undo `switching_on`.
+def disable_semi_sync_statements(server: Facts) -> list[str]:
+    """Build the statements that undo `enable_semi_sync_statements`.
 
     They remove all persisted semi-sync settings, except an OFF that overrides the server's
     configuration file.
@@ -113,7 +113,7 @@ def switching_off(server: Facts) -> list[str]:
         return []
     kept = {own.variable("enabled")} if server.configures_semi_sync else set()
     return [
-        switch(own, "OFF", "PERSIST" if kept else "GLOBAL"),
+        set_semi_sync_statement(own, "OFF", "PERSIST" if kept else "GLOBAL"),
         *(f"RESET PERSIST IF EXISTS {name}" for name in sorted(server.persisted_semi_sync - kept)),
     ]
 
@@ -132,27 +132,33 @@ def candidate_settings(
     return settings
 
 
-def switching_on(server: Facts, settings: Mapping[str, str]) -> list[str]:
-    own, scope = server.semi_sync, server.dialect.lasting_scope
+def enable_semi_sync_statements(server: Facts, settings: Mapping[str, str]) -> list[str]:
+    own, scope = server.semi_sync, server.dialect.most_persistent_set_scope
     assert own is not None, "the plugin is installed"
     # After a timeout the server would stay asynchronous until a replica has acknowledged its last
     # commit, so switch semi-sync off first.
-    statements = [switch(own, "OFF")] if own.is_enabled and not own.is_waiting else []
+    statements = (
+        [set_semi_sync_statement(own, "OFF")] if own.is_enabled and not own.is_waiting else []
+    )
     statements += [
         f"SET {scope} {own.variable(name)} = {value if value.isdecimal() else quoted(value)}"
         for name, value in settings.items()
     ]
-    return [*marker_statements(server), *statements, switch(own, "ON", scope)]
+    return [
+        *persist_config_marker_statements(server),
+        *statements,
+        set_semi_sync_statement(own, "ON", scope),
+    ]
 
 
 # -- channels -------------------------------------------------------------------------------
 
 
 def start(dialect: Dialect, name: str) -> str:
-    return dialect.on_channel(dialect.start, name)
+    return dialect.statement_for_channel(dialect.start, name)
 
 
-def _allow_applier_statements(server: Facts) -> Undoable:
+def _allow_applier_statements(server: Facts) -> StatementsWithUndo:
     """Build the statement that switches off `tx_read_only` at a former MariaDB source, where the
     setting would stop the applier.
     """
@@ -172,7 +178,7 @@ def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 
-def applying(server: Facts, link: ReplicaStatus) -> Undoable:
+def applying(server: Facts, link: ReplicaStatus) -> StatementsWithUndo:
     """Build the statements that make a channel apply its relay log without receiving anything
     new.
     """
@@ -180,35 +186,37 @@ def applying(server: Facts, link: ReplicaStatus) -> Undoable:
     if discards_relay_log(server, link):
         file, position = link.applied_until
         place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
-        statements[dialect.on_channel("CHANGE MASTER", link.name, place)] = [
-            dialect.on_channel(dialect.stop, link.name),
-            dialect.on_channel("CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos"),
+        statements[dialect.statement_for_channel("CHANGE MASTER", link.name, place)] = [
+            dialect.statement_for_channel(dialect.stop, link.name),
+            dialect.statement_for_channel(
+                "CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos"
+            ),
         ]
-    return statements | {dialect.on_channel(dialect.start, link.name, "SQL_THREAD"): []}
+    return statements | {dialect.statement_for_channel(dialect.start, link.name, "SQL_THREAD"): []}
 
 
 def stop_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
-    return [dialect.on_channel(dialect.stop, link.name) for link in links]
+    return [dialect.statement_for_channel(dialect.stop, link.name) for link in links]
 
 
 def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
     """Build the statements that stop the channels' I/O threads and leave their appliers running."""
-    return [dialect.on_channel(dialect.stop, link.name, "IO_THREAD") for link in links]
+    return [dialect.statement_for_channel(dialect.stop, link.name, "IO_THREAD") for link in links]
 
 
 def can_attach(server: Facts, node: Address) -> bool:
     """Return whether the server can add a channel to `node`. MariaDB refuses a second channel to
     one address, even if the first is stopped.
     """
-    taken = {link.address for link in server.links if link.name != channel_for(server)}
+    taken = {link.address for link in server.links if link.name != temporary_channel_name(server)}
     return not (server.dialect.is_mariadb and str(node) in taken)
 
 
-def channel_for(server: Facts) -> str:
-    return "" if server.has_one_channel else CHANNEL
+def temporary_channel_name(server: Facts) -> str:
+    return "" if server.has_one_channel else PROMOTION_CHANNEL_NAME
 
 
-def attaching(
+def attach_to_relay_statements(
     server: Facts,
     links: Iterable[ReplicaStatus],
     sources: ReplicaSourcesData,
@@ -217,11 +225,11 @@ def attaching(
     user: str,
     password: str,
     tls: bool | Mapping[str, str],
-) -> Undoable:
+) -> StatementsWithUndo:
     """Build the statements that make the server replicate from a node of the relay instead of
     through the channels in `links`.
     """
-    dialect, name = server.dialect, channel_for(server)
+    dialect, name = server.dialect, temporary_channel_name(server)
     *_, attach, starts = attachment.attaching(
         sources,
         node,
@@ -240,9 +248,9 @@ def attaching(
     for link in links:
         if not link.is_stopped:
             undo = [] if link.name == name else [start(dialect, link.name)]
-            statements[dialect.on_channel(dialect.stop, link.name)] = undo
+            statements[dialect.statement_for_channel(dialect.stop, link.name)] = undo
         if link.name == name:
-            statements[dialect.on_channel(dialect.reset, name)] = []
+            statements[dialect.statement_for_channel(dialect.reset, name)] = []
     statements[attach] = detach_statements(dialect, [name])
     return statements | {starts: []}
 
@@ -252,8 +260,8 @@ def detach_statements(dialect: Dialect, names: Iterable[str]) -> list[str]:
         statement
         for name in names
         for statement in (
-            dialect.on_channel(dialect.stop, name),
-            dialect.on_channel(dialect.reset, name, "ALL"),
+            dialect.statement_for_channel(dialect.stop, name),
+            dialect.statement_for_channel(dialect.reset, name, "ALL"),
         )
     ]
 

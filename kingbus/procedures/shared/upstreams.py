@@ -9,17 +9,17 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import key_of
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.errors import KingbusError
-from kingbus.procedures.contents import tables_at
+from kingbus.procedures.contents import list_user_tables
 from kingbus.procedures.shared.channels import (
     Channel,
     History,
     Origin,
     Upstream,
-    is_only_possible_origin,
+    identify_connected_server,
+    must_sole_channel_be_from_source,
     origin_of,
-    peer_of,
 )
 from kingbus.procedures.shared.observations import RelayState, is_temporary
 from kingbus.servers.dialect import quoted
@@ -28,20 +28,20 @@ from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account, Server
-from kingbus.servers.server_info import owned_set
-from kingbus.state.choice import written_by
+from kingbus.servers.server_info import parse_gtid_owned
+from kingbus.state.choice import select_gtids_written_by
 
-LOGIN_SECONDS: Final = 3.0
-_TIERS_MAX: Final = 5
+LOGIN_TIMEOUT_SECONDS: Final = 3.0
+_REPLICATION_CHAIN_DEPTH_MAX: Final = 5
 """The longest chain of intermediate primaries that is followed."""
-_EVENTS_MAX: Final = 200
+_RELAY_LOG_EVENTS_READ_MAX: Final = 200
 _MARIADB_GTID: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 
 
 def executed_at(server: Server) -> GtidSet:
     """Read a server's executed GTIDs, including commits that wait for semi-sync."""
     if not server.dialect().is_mariadb:
-        owned = owned_set(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
+        owned = parse_gtid_owned(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
         return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
     both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
     return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
@@ -54,7 +54,7 @@ def place_of(server: Server) -> str:
     return "{}:{}".format(*server.rows("SELECT @@GLOBAL.hostname, @@GLOBAL.port")[0])
 
 
-def history_of(relay: RelayState, gtids: GtidSet, source_place: str = "") -> History:
+def build_source_history(relay: RelayState, gtids: GtidSet, source_place: str = "") -> History:
     """Build the description of the relay's source against which replication channels are
     classified. `gtids` are the GTIDs of the source and the relay.
     """
@@ -68,7 +68,9 @@ def history_of(relay: RelayState, gtids: GtidSet, source_place: str = "") -> His
     )
 
 
-def channels_at(server: Server, facts: Facts, account: Account, history: History) -> list[Channel]:
+def classify_replication_channels(
+    server: Server, facts: Facts, account: Account, history: History
+) -> list[Channel]:
     """Classify a server's replication channels by origin, leaving out the temporary channels of
     kingbus.
 
@@ -76,23 +78,28 @@ def channels_at(server: Server, facts: Facts, account: Account, history: History
     that server's answer.
     """
 
-    def classified(channel: Channel) -> Channel:
+    def classify_channel_origin(channel: Channel) -> Channel:
         origin = origin_of(channel, history, is_mariadb=facts.dialect.is_mariadb)
         return replace(channel, origin=origin)
 
     links = [link for link in facts.links if not is_temporary(link)]
-    found = [classified(Channel(link=link, seen=_received_gtids(server, link))) for link in links]
-    has_source = any(each.brings_source for each in found)
+    found = [
+        classify_channel_origin(Channel(link=link, seen=_received_gtids(server, link)))
+        for link in links
+    ]
+    has_source = any(each.delivers_source_transactions for each in found)
     for number, channel in enumerate(found):
         # Accept a channel as unrelated only if another channel delivers the source's transactions,
         # because an intermediate primary may lately have sent only transactions of its own.
         is_settled = channel.origin is Origin.OTHER and has_source
         is_direct = channel.origin is Origin.SOURCE and not facts.dialect.is_mariadb
         if not (is_settled or is_direct or channel.origin is Origin.RELAY):
-            upstreams = tuple(_upstreams(channel.link, account, history))
-            found[number] = classified(replace(channel, upstreams=upstreams))
+            upstreams = tuple(_walk_upstream_servers(channel.link, account, history))
+            found[number] = classify_channel_origin(replace(channel, upstreams=upstreams))
     foreign = facts.executed.subtract(history.gtids)
-    if is_only_possible_origin(found, foreign.subtract(written_by(facts.uuid, foreign))):
+    if must_sole_channel_be_from_source(
+        found, foreign.subtract(select_gtids_written_by(facts.uuid, foreign))
+    ):
         return [replace(found[0], origin=Origin.INDIRECT)]
     return found
 
@@ -106,27 +113,32 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
     if not server.dialect().is_mariadb:
         return link.received or GtidSet()
     seen, file = GtidSet(), link.applied_until[0]
-    query = f"SHOW RELAYLOG {quoted(link.name)} EVENTS IN {quoted(file)} LIMIT {_EVENTS_MAX}"
+    query = (
+        f"SHOW RELAYLOG {quoted(link.name)} EVENTS IN "
+        f"{quoted(file)} LIMIT {_RELAY_LOG_EVENTS_READ_MAX}"
+    )
     # Ignore a refusal, because the applier may just have deleted the relay log file.
     with suppress(ServerRefusedError):
         for event in server.ask(query) if file else ():
             if event["Event_type"] in {"Gtid", "Gtid_list"}:
                 for gtid in _MARIADB_GTID.findall(str(event["Info"])):
                     domain, writer, number = map(int, gtid)
-                    seen.add(key_of(domain, writer), "", number, number)
+                    seen.add(make_domain_server_key(domain, writer), "", number, number)
     return seen
 
 
-def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Iterator[Upstream]:
+def _walk_upstream_servers(
+    link: ReplicaStatus, account: Account, history: History
+) -> Iterator[Upstream]:
     """Yield the chain of servers from a channel's upstream server towards the source, as far as
     they answer.
     """
-    for _ in range(_TIERS_MAX):
-        upstream = _ask(link, account, history)
+    for _ in range(_REPLICATION_CHAIN_DEPTH_MAX):
+        upstream = _query_upstream_server(link, account, history)
         if upstream is None:
             return
         yield upstream
-        feeding = feeding_links(upstream.facts, history)
+        feeding = list_channels_from_source(upstream.facts, history)
         if upstream.facts.uuid in history.source or not upstream.gtids.overlaps(history.gtids):
             return
         is_mariadb = upstream.facts.dialect.is_mariadb
@@ -137,7 +149,7 @@ def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Itera
         (link,) = feeding
 
 
-def feeding_links(facts: Facts, history: History) -> list[ReplicaStatus]:
+def list_channels_from_source(facts: Facts, history: History) -> list[ReplicaStatus]:
     """List the channels through which an intermediate primary may get the source's transactions."""
     is_mariadb = facts.dialect.is_mariadb
     home = [
@@ -151,22 +163,30 @@ def feeding_links(facts: Facts, history: History) -> list[ReplicaStatus]:
 
 
 def _leads_to_source_or_relay(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> bool:
-    name = peer_of(link, is_mariadb=is_mariadb) or link.address
+    name = identify_connected_server(link, is_mariadb=is_mariadb) or link.address
     return name in history.source | history.relay
 
 
-def _ask(link: ReplicaStatus, account: Account, history: History) -> Upstream | None:
+def _query_upstream_server(
+    link: ReplicaStatus, account: Account, history: History
+) -> Upstream | None:
     """Query the server from which a channel replicates. Return None if that server cannot be
     queried.
     """
-    with suppress(KingbusError), closing(account.at(link.address, seconds=LOGIN_SECONDS)) as other:
+    with (
+        suppress(KingbusError),
+        closing(account.at(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as other,
+    ):
         facts = look(other)
         # Check that this is the replica's upstream server, because the address may lead elsewhere
         # from this machine.
-        if peer_of(link, is_mariadb=facts.dialect.is_mariadb) not in {"", facts.uuid}:
+        if identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb) not in {
+            "",
+            facts.uuid,
+        }:
             return None
         gtids = executed_at(other)
         is_between = facts.uuid not in history.source and gtids.overlaps(history.gtids)
-        tables = frozenset(tables_at(other)) if is_between else frozenset()
+        tables = frozenset(list_user_tables(other)) if is_between else frozenset()
         return Upstream(facts=facts, gtids=gtids, place=place_of(other), tables=tables)
     return None

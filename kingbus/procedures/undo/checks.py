@@ -6,15 +6,15 @@ from itertools import chain
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.found import Found, is_among
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_in_gtid_set
 from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.plans import Plan, UndoOptions
-from kingbus.procedures.undo.reports import UndoReport, rows_text
+from kingbus.procedures.undo.reports import UndoReport, format_row_count
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import INSERT, UPDATE
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 class Checks:
@@ -30,11 +30,11 @@ class Checks:
         self._report = report
         self._plan = plan
 
-    def check_server(self, found: Sequence[Found], executed: GtidSet) -> None:
+    def check_server(self, found: Sequence[FoundTransaction], executed: GtidSet) -> None:
         session = self._session
         hint = "--target is the server that applications write to"
         for transaction in found:
-            if not is_among(transaction, executed):
+            if not is_in_gtid_set(transaction, executed):
                 raise KingbusError(
                     f"{session.address} has not executed {transaction['gtid']}", hint=hint
                 )
@@ -54,14 +54,14 @@ class Checks:
             try:
                 session.run("SET SESSION binlog_format = ROW")
             except ServerError as error:
-                if error.is_denied:
-                    session.require(rights.SET_FORMAT)
+                if error.is_password_rejected:
+                    session.require(rights.SET_BINLOG_FORMAT_PRIVILEGES)
                 error.hint = (
                     f"binlog_format is {format_}, and an undo must set it to ROW for itself"
                 )
                 raise
 
-    def found_hazards(self) -> Iterable[hazards.Hazard]:
+    def collect_hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._plan.of_ddl
         yield from hazards.migration_hazards(self._plan.migrations)
         unread = (work.logged.unread.items() for work in self._plan.tables)
@@ -78,7 +78,7 @@ class Checks:
         report = self._report
         yield from (
             hazard.text
-            for hazard in self.found_hazards()
+            for hazard in self.collect_hazards()
             if hazard.option in self._options.accepted
         )
         yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
@@ -87,9 +87,9 @@ class Checks:
             if found.insert and (key := work.logged.rows.reused):
                 yield (
                     f"deleted rows of {found.table} come back although other rows had their keys "
-                    f"meanwhile, such as {plain(key, 100)}"
+                    f"meanwhile, such as {escape_and_truncate(key, 100)}"
                 )
-        if report.differing and report.planned and self._plan.is_disturbed:
+        if report.differing and report.planned and self._plan.triggers_may_write_rows:
             yield (
                 "some rows are skipped, but rows that triggers maintain, such as sums, are "
                 "fully restored if they have not changed since"
@@ -105,7 +105,7 @@ class Checks:
         """Yield a warning for each safety check that the undo could not make, either because
         `--values-only` disables it or because the database user lacks a privilege.
         """
-        if hazards.VALUES_ONLY in self._options.accepted:
+        if hazards.VALUES_ONLY_OPTION in self._options.accepted:
             yield (
                 "later changes were not followed, so a row may be a new one with the same key and "
                 "values; a dry run without --values-only names such rows"
@@ -134,18 +134,20 @@ class Checks:
             work.check(is_proven_undone=is_undone)
             work.check_parents(changed=changed)
         report.warnings += self.warnings()
-        against = [h for h in self.found_hazards() if h.option not in options.accepted]
+        against = [h for h in self.collect_hazards() if h.option not in options.accepted]
         if report.differing and not options.skips_changed:
-            text = f"{rows_text(report.differing)} changed since the mistake"
-            if ties := sorted({tie for work in self._plan.tables for tie in work.ties}):
+            text = f"{format_row_count(report.differing)} changed since the mistake"
+            if ties := sorted(
+                {tie for work in self._plan.tables for tie in work.foreign_key_skip_reasons}
+            ):
                 text += f", counting those that {' or '.join(ties)}"
             against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
             if any(work.has_hidden_changes for work in self._plan.tables):
-                against.append(hazards.REWRITTEN)
-        _refuse(against)
-        self.permit()
+                against.append(hazards.REWRITTEN_ROWS_HAZARD)
+        _refuse_if_hazardous(against)
+        self.check_hazards_accepted()
 
-    def check_rows_added_by_triggers(self, work: TableWork, count: int) -> None:
+    def check_rows_added_by_triggers(self, work: TableUndo, count: int) -> None:
         table = work.shape.table
         if INSERT in work.planned:
             raise RefusedError(
@@ -153,30 +155,31 @@ class Checks:
                 "with other keys or values"
             )
         self._report.warnings.append(
-            f"triggers add {rows_text(count)} to {table}, and the mistake's are removed there: "
+            f"triggers add {format_row_count(count)} to {table}, "
+            "and the mistake's are removed there: "
             "check any totals that are computed from this table"
         )
 
-    def permit(self) -> None:
+    def check_hazards_accepted(self) -> None:
         """Refuse the undo if it has a risk (from triggers, cascades or later DDL) that the operator
         has not accepted with an option, and add a warning for each accepted risk.
 
         Call this method before any trigger can run.
         """
         options, warnings = self._options, self._report.warnings
-        found = list(self.found_hazards())
-        _refuse([hazard for hazard in found if hazard.option not in options.accepted])
+        found = list(self.collect_hazards())
+        _refuse_if_hazardous([hazard for hazard in found if hazard.option not in options.accepted])
         texts = [hazard.text for hazard in found]
-        if doubt := self.rollback_risk():
+        if doubt := self.describe_rollback_risk():
             texts.append(f"what triggers write may stay even if the undo is refused: {doubt}")
         warnings += [text for text in texts if text not in warnings]
 
-    def rollback_risk(self) -> str:
+    def describe_rollback_risk(self) -> str:
         assert self._plan.catalogue is not None
         doubts = (
-            self._plan.catalogue.rollback_risk(work.shape.table, work.fired)
+            self._plan.catalogue.describe_rollback_risk(work.shape.table, work.fired)
             for work in self._plan.tables
-            if work.may_write_others
+            if work.triggers_may_write_others
         )
         return next(filter(None, doubts), "")
 
@@ -196,7 +199,7 @@ class Checks:
                 )
 
 
-def _refuse(against: Sequence[hazards.Hazard]) -> None:
+def _refuse_if_hazardous(against: Sequence[hazards.Hazard]) -> None:
     if against:
         raise RefusedError(
             "; ".join(h.text for h in against),

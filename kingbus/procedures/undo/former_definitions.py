@@ -8,22 +8,26 @@ reordering the members does.
 from itertools import chain
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.columns.ambiguous_values import depends_on
+from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.changes import steps_of
-from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.changes import row_changes_of_event
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import group_by_table_map
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.undo.session import Session
-from kingbus.statements.course import column_histories
+from kingbus.statements.course import trace_column_changes
 from kingbus.statements.statement import Table
 
 
 def check_former_definitions(
-    session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, decoders: Decoders
+    session: Session,
+    shape: TableStructure,
+    mistake: Mistake,
+    later: LaterLog,
+    decoders: RowDecoderCache,
 ) -> None:
     """Raise RefusedError if the undo would write an ambiguous value, or use one to find a row.
 
@@ -36,18 +40,18 @@ def check_former_definitions(
         decoder = decoders.of(table, runs[0].table_map, runs[0].point)
         for unknown in decoder.unknown_definitions:
             if (point := unknown.step.point) not in in_place:
-                in_place[point] = _was_in_place(session, shape, mistake, later, point)
+                in_place[point] = _alter_kept_stored_values(session, shape, mistake, later, point)
         if not (
             doubts := [it for it in decoder.unknown_definitions if not in_place[it.step.point]]
         ):
             continue
         events = decoder.decode_all([event for run in runs for event in run.events])
-        for before, after in chain.from_iterable(map(steps_of, events)):
+        for before, after in chain.from_iterable(map(row_changes_of_event, events)):
             for unknown in doubts:
                 former, left = (image[unknown.place] if image else "" for image in (before, after))
                 finds_row = not shape.key or unknown.then.name.lower() in shape.key
                 needed = (former, left) if finds_row else (former,) if former != left else ()
-                if any(depends_on(unknown, value) for value in needed):
+                if any(is_value_ambiguous(unknown, value) for value in needed):
                     hint = "binlog_row_metadata=FULL prevents this for future changes"
                     if not session.grants().allow("PROCESS"):
                         hint += (
@@ -56,7 +60,7 @@ def check_former_definitions(
                     raise RefusedError(unknown.refusal, hint=hint)
 
 
-def _was_in_place(
+def _alter_kept_stored_values(
     session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, point: int
 ) -> bool:
     """Tell whether the server proves that the table was not rewritten by the DDL statement with
@@ -65,11 +69,11 @@ def _was_in_place(
     An ALTER TABLE that does not rewrite the table cannot have changed its stored values.
     """
     table, course = shape.table, mistake.course(shape.table)
-    if _has_older_id(session, table, mistake.timeline, point):
+    if _table_id_predates_ddl(session, table, mistake.timeline, point):
         return True
     # Require that no column was added, dropped or moved, because MariaDB then writes a hidden
     # metadata row, which counts as a write to the table.
-    columns = column_histories(step for step in course.steps if step.point >= point)
+    columns = trace_column_changes(step for step in course.steps if step.point >= point)
     is_untouched = (
         later.is_whole
         and table not in later.unread
@@ -78,10 +82,14 @@ def _was_in_place(
         and all(each.old and not each.displaced_by for each in columns)
         and all(run.point <= point for run in chain(mistake.runs(table), later.runs(table)))
     )
-    return _has_older_write(session, table, mistake.timeline, point, is_untouched=is_untouched)
+    return _update_time_predates_ddl(
+        session, table, mistake.timeline, point, is_untouched=is_untouched
+    )
 
 
-def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int) -> bool:
+def _table_id_predates_ddl(
+    session: Session, table: Table, timeline: DdlTimeline, point: int
+) -> bool:
     """Tell whether InnoDB's table IDs prove that the DDL statement at `point` did not copy the
     table.
 
@@ -113,14 +121,14 @@ def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int
     # time.
     since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
     return any(
-        not any(each.may_name(Table(table.schema, name)) for each in since)
+        not any(each.may_change_table(Table(table.schema, name)) for each in since)
         for (name,) in older
         if ids.get(f"{table.schema}/{name}", 0) > own
     )
 
 
-def _has_older_write(
-    session: Session, table: Table, timeline: Timeline, point: int, *, is_untouched: bool
+def _update_time_predates_ddl(
+    session: Session, table: Table, timeline: DdlTimeline, point: int, *, is_untouched: bool
 ) -> bool:
     """Tell whether the table's UPDATE_TIME is older than the DDL statement at `point`.
 

@@ -4,16 +4,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT, DataMigration
-from kingbus.procedures.mistakes.shapes import TableStructure, in_sql
+from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_OPTION, DataMigration
+from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
 
-RUN_TRIGGERS: Final = "--run-triggers"
-ACCEPT_CASCADES: Final = "--accept-cascades"
-ASSUME_UNALTERED: Final = "--assume-unaltered"
-VALUES_ONLY: Final = "--values-only"
+RUN_TRIGGERS_OPTION: Final = "--run-triggers"
+ACCEPT_CASCADES_OPTION: Final = "--accept-cascades"
+ASSUME_UNALTERED_OPTION: Final = "--assume-unaltered"
+VALUES_ONLY_OPTION: Final = "--values-only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +28,9 @@ class Hazard:
     does: str
 
 
-REWRITTEN: Final = Hazard(
+REWRITTEN_ROWS_HAZARD: Final = Hazard(
     "for some of these rows, only the log shows the change",
-    VALUES_ONLY,
+    VALUES_ONLY_OPTION,
     "undoes those that look unchanged",
 )
 
@@ -41,7 +41,7 @@ def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
     """
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
-        yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
+        yield Hazard(text, VALUES_ONLY_OPTION, "judges rows by their present values alone")
 
 
 def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
@@ -49,7 +49,9 @@ def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
     were missing or wrong.
     """
     does = "goes on, and saves the keys of the rows that need the backfill again"
-    yield from (Hazard(it.text, ACCEPT_DEPENDENT, does) for it in migrations if it.is_dependent)
+    yield from (
+        Hazard(it.text, ACCEPT_DEPENDENT_OPTION, does) for it in migrations if it.is_dependent
+    )
 
 
 def trigger_hazards(
@@ -63,15 +65,15 @@ def trigger_hazards(
     """
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not shape.shows_triggers:
-        grant = f"GRANT TRIGGER ON {in_sql(shape.table)}"
+        grant = f"GRANT TRIGGER ON {quote_table_name(shape.table)}"
         text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
-        yield Hazard(text, RUN_TRIGGERS, does)
+        yield Hazard(text, RUN_TRIGGERS_OPTION, does)
     for trigger in shape.triggers:
         used = None if trigger.is_opaque else tables_used(trigger.body, shape.table.schema)
         if trigger.kind in kinds and trigger.may_write and not (used and used <= set(shadows)):
             text = f"trigger {trigger.name} on {shape.table} would run, and may change other rows"
             text += f" in {', '.join(sorted(map(str, used)))}" if used else ""
-            yield Hazard(text, RUN_TRIGGERS, does)
+            yield Hazard(text, RUN_TRIGGERS_OPTION, does)
 
 
 def keys_cascading_update(
@@ -95,7 +97,7 @@ def cascade_hazards(
 ) -> Iterator[Hazard]:
     """Yield a hazard for each foreign key whose cascade may have changed rows without logging them.
 
-    `kinds` and `updated` come from the `LoggedTable`, and `tables` lists all tables that the
+    `kinds` and `updated` come from the `TableChangeDecoder`, and `tables` lists all tables that the
     mistake changed. A cascaded update is harmless if each child row still has exactly one parent
     and is not itself restored, because the undo then cascades too.
     """
@@ -104,10 +106,12 @@ def cascade_hazards(
         is_unique = any(set(unique) <= set(key.referenced) for unique in shape.unique)
         if not is_unique or any(map(updated.get, key.referenced)):
             lossy.append(key)
-        reached = _cascade_chain(key, shape.descendants)
+        reached = _find_cascading_foreign_keys(key, shape.descendants)
         lossy += [link for link in reached if link.on_update != "CASCADE" or link.child in tables]
     for key in dict.fromkeys(lossy):
-        yield _cascade_hazard(f"{key} may have changed rows of {key.child} that are not in the log")
+        yield _make_cascade_hazard(
+            f"{key} may have changed rows of {key.child} that are not in the log"
+        )
 
 
 def dropped_key_hazards(
@@ -117,27 +121,29 @@ def dropped_key_hazards(
 
     These are the schemas in which the mistake deleted rows, so the dropped key may have cascaded.
     """
-    is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
+    is_near = any(statement.may_change_table(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:
         tables = ", ".join(map(str, statement.tables)) or "a table"
-        yield _cascade_hazard(
+        yield _make_cascade_hazard(
             f"{gtid} has dropped a constraint of {tables}, which may have changed rows that are "
             "not in the log"
         )
 
 
 def replaced_table_hazard(table: Table) -> Hazard:
-    return _cascade_hazard(
+    return _make_cascade_hazard(
         f"{table} was replaced since, and its former foreign keys may have changed rows that are "
         "not in the log"
     )
 
 
-def _cascade_hazard(text: str) -> Hazard:
-    return Hazard(text, ACCEPT_CASCADES, "undoes the logged rows only")
+def _make_cascade_hazard(text: str) -> Hazard:
+    return Hazard(text, ACCEPT_CASCADES_OPTION, "undoes the logged rows only")
 
 
-def _cascade_chain(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey]:
+def _find_cascading_foreign_keys(
+    first: ForeignKey, keys: Collection[ForeignKey]
+) -> list[ForeignKey]:
     """Return `first` and all foreign keys below it through which an update cascades."""
     reached: list[ForeignKey] = []
     ahead = [first]

@@ -7,7 +7,7 @@ from kingbus.procedures.mistakes.data_migrations import DataMigration
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
 from kingbus.procedures.undo import hazards
-from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.statements.statement import Table
 
 
@@ -37,7 +37,7 @@ class Plan:
     of later transactions.
     """
 
-    tables: list[TableWork] = field(default_factory=list)
+    tables: list[TableUndo] = field(default_factory=list)
     own_size: int = 0
     size: int = 0
     is_first: bool = False
@@ -58,6 +58,6 @@ class Plan:
     is_written_since: Callable[[Table], bool] = lambda _: False
 
     @property
-    def is_disturbed(self) -> bool:
+    def triggers_may_write_rows(self) -> bool:
         """Whether triggers may change other rows during the undo."""
-        return any(work.may_write_others for work in self.tables)
+        return any(work.triggers_may_write_others for work in self.tables)

@@ -6,40 +6,44 @@ from typing import IO
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.data_migrations import DataMigrations
+from kingbus.procedures.mistakes.data_migrations import DataMigrationFinder
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.history import History, patterns_for
-from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.former_keys import (
-    are_added_since,
-    drops_no_cascade,
-    had_no_cascade,
-    may_have_referred,
-    replaced_tables,
+    drops_no_cascading_key,
+    find_replaced_tables,
+    foreign_keys_added_after,
+    had_no_cascading_key,
+    may_have_had_foreign_key,
 )
-from kingbus.procedures.mistakes.log.found import Found, gtids_of, time_of
+from kingbus.procedures.mistakes.log.found import (
+    FoundTransaction,
+    gtid_set_of_transactions,
+    transaction_time,
+)
 from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.needed_columns import skip_uncertain_columns
-from kingbus.procedures.mistakes.migrations import read_timeline
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql
+from kingbus.procedures.mistakes.migrations import read_ddl_timeline
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name
 from kingbus.procedures.progress import Update, begin_phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.former_definitions import check_former_definitions
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
-from kingbus.procedures.undo.rotations import check_rotation
+from kingbus.procedures.undo.rotations import check_table_rotation
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shadow_tables import ShadowTables
-from kingbus.procedures.undo.swaps import check_swaps
-from kingbus.procedures.undo.table_work import TableWork
-from kingbus.procedures.undo.unknown_copies import find_originals
+from kingbus.procedures.undo.swaps import check_swapped_table_copies
+from kingbus.procedures.undo.table_work import TableUndo
+from kingbus.procedures.undo.unknown_copies import find_original_tables
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.statements.statement import DELETE, INSERT, Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 class Preparation:
@@ -56,7 +60,7 @@ class Preparation:
         self._plan = plan
         self._checks = Checks(session, options, report, plan)
 
-    def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
+    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: Update) -> None:
         """Read the selected transactions into `file`, and load the definitions of their tables."""
         session, report = self._session, self._report
         executed = session.executed()
@@ -66,23 +70,23 @@ class Preparation:
         report.gtids = list(reversed(found))
         self._checks.check_server(list(found.values()), executed)
         ignores_case = bool(session.ask("SELECT @@lower_case_table_names")[0][0])
-        timeline = read_timeline(
+        timeline = read_ddl_timeline(
             history, selected, report.selection.tables, executed, ignores_case=ignores_case
         )
         mistake = Mistake(file, timeline)
         size = sum(transaction["size"] for transaction in found.values())
         history.read(list(found.values()), mistake, begin_phase(bar, "reading the log", size))
         self._plan.own_size = mistake.spool.size
-        self._check_rows(found, mistake)
+        self._check_transactions_have_rows(found, mistake)
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
         shadow_tables = ShadowTables(mistake, catalogue, session.ask)
-        report.notes += shadow_tables.leave_out()
+        report.notes += shadow_tables.exclude_shadow_tables()
         self._plan.shadows = shadow_tables.shadows
         self._check_later_ddl(mistake)
         # The table definitions are read before the last search for DDL, and again under lock, so
         # that no DDL statement goes unnoticed.
         shapes = self._read_definitions(catalogue, list(mistake.uses))
-        journals = triggers.ledger_tables(shapes, mistake.uses)
+        journals = triggers.find_ledger_tables(shapes, mistake.uses)
         report.warnings += [
             f"the rows that the mistake added to {table} stay, since triggers add the opposite "
             "ones: check that its sums are as before the mistake"
@@ -91,48 +95,55 @@ class Preparation:
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
         if "connection" not in self._options.selection.conditions:
-            self._plan.originals = find_originals(mistake, shapes, catalogue, session.ask)
+            self._plan.originals = find_original_tables(mistake, shapes, catalogue, session.ask)
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_no_recent_ddl(history, executed.subtract(searched), shapes)
-        self._check_former_keys(mistake, shapes, catalogue)
+        self._check_former_foreign_keys(mistake, shapes, catalogue)
         unseen = timeline.unseen
         if lacking or unseen:
-            unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
+            unseen = unseen or f"the relay lacks {escape_and_truncate(str(lacking), 200)}"
             report.warnings.append(
                 f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
             )
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
-        others = executed.subtract(gtids_of(selected))
-        if hazards.VALUES_ONLY not in self._options.accepted:
-            history.read_later(found[report.gtids[-1]], later, bar)
+        others = executed.subtract(gtid_set_of_transactions(selected))
+        if hazards.VALUES_ONLY_OPTION not in self._options.accepted:
+            history.read_later_transactions(found[report.gtids[-1]], later, bar)
             self._plan.is_written_since = lambda table: any(
-                history.after(selected[0], others, page=1, table=patterns_for([table]))
+                history.after(selected[0], others, page=1, table=format_table_patterns([table]))
             )
             later.check_indirect_writes(catalogue)
             later.is_whole = not unseen
-            later.unread |= dict(_altered_parents(shapes, mistake))
+            later.unread |= dict(_find_altered_parent_tables(shapes, mistake))
         self._plan.size = mistake.spool.size
-        self._plan.is_first = later.excludes_undo
+        self._plan.is_first = later.proves_no_earlier_undo
         for table, use in mistake.uses.items():
             first, steps = (
                 found[use.gtids[0]],
                 timeline.course(use.names[use.point], use.point).steps,
             )
-            known = [time_of(first).timestamp(), *(timeline.ddl[it.point].ended for it in steps)]
-            if self._is_newer(table, max(known)):
+            known = [
+                transaction_time(first).timestamp(),
+                *(timeline.ddl[it.point].ended for it in steps),
+            ]
+            if self._is_table_created_after(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._report_unlogged_ddl(table, first, stamp, history, is_log_whole=not unseen)
-        decoders = self._add_tables(catalogue, shapes, mistake, later)
+        decoders = self._add_tables_to_plan(catalogue, shapes, mistake, later)
         for shape in shapes:
-            report.warnings += check_rotation(
+            report.warnings += check_table_rotation(
                 session, catalogue, shape, mistake.course(shape.table)
             )
             check_former_definitions(session, shape, mistake, later, decoders)
         self._find_migrations(history, decoders, found, others)
 
     def _find_migrations(
-        self, history: History, decoders: Decoders, found: Mapping[str, Found], others: GtidSet
+        self,
+        history: RelayLogClient,
+        decoders: RowDecoderCache,
+        found: Mapping[str, FoundTransaction],
+        others: GtidSet,
     ) -> None:
         """Find the backfills and table copies that ran after the transactions to undo, and so while
         rows were missing or wrong. Add them to the undo's plan.
@@ -140,8 +151,8 @@ class Preparation:
         timeline, session = decoders.timeline, self._session
         columns = {work.shape.table: work.shape.columns for work in self._plan.tables}
 
-        def columns_of(hit: Found, logged: Table, table_map: bytes) -> Sequence[str]:
-            point = timeline.point_of(hit)
+        def columns_of(hit: FoundTransaction, logged: Table, table_map: bytes) -> Sequence[str]:
+            point = timeline.ddl_position_of(hit)
             table = timeline.present(logged, point) or logged
             names = [each.name.lower() for each in columns[table]]
             try:
@@ -150,7 +161,7 @@ class Preparation:
                 return ()
             return ["" if at is None else names[at] for at in mapping.places] if mapping else names
 
-        finder = DataMigrations(
+        finder = DataMigrationFinder(
             history,
             timeline,
             next(iter(found.values())),
@@ -163,9 +174,11 @@ class Preparation:
             # deletes need no backfill.
             if logged.use.kinds != {INSERT}:
                 self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
-                self._plan.migrations += check_swaps(history, session, logged, decoders, others)
+                self._plan.migrations += check_swapped_table_copies(
+                    history, session, logged, decoders, others
+                )
 
-    def prepare_last(self, mistake: Mistake) -> None:
+    def prepare_last_transactions(self, mistake: Mistake) -> None:
         """Prepare to undo the server's last transactions, which exist only in its own binary
         log.
         """
@@ -175,25 +188,31 @@ class Preparation:
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
         later.is_whole = self._plan.is_last = True
         self._plan.own_size = self._plan.size = mistake.spool.size
-        self._add_tables(catalogue, shapes, mistake, later)
+        self._add_tables_to_plan(catalogue, shapes, mistake, later)
 
-    def _add_tables(
+    def _add_tables_to_plan(
         self,
         catalogue: Catalogue,
         shapes: Sequence[TableStructure],
         mistake: Mistake,
         later: LaterLog,
-    ) -> Decoders:
+    ) -> RowDecoderCache:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
-        decoders = Decoders(
-            _columns(catalogue, shapes, later), mistake.timeline, is_mariadb=session.is_mariadb
+        decoders = RowDecoderCache(
+            _read_columns_by_table(catalogue, shapes, later),
+            mistake.timeline,
+            is_mariadb=session.is_mariadb,
         )
         for shape in shapes:
             skip_uncertain_columns(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
-            logged = LoggedTable(mistake, later, shape, decoders, session.ask, self._options.limit)
-            self._plan.tables.append(TableWork(session, logged, number, self._checks.permit))
+            logged = TableChangeDecoder(
+                mistake, later, shape, decoders, session.ask, self._options.limit
+            )
+            self._plan.tables.append(
+                TableUndo(session, logged, number, self._checks.check_hazards_accepted)
+            )
             report.triggers += [
                 f"trigger {trigger.name} on {trigger.kind.upper()} of {shape.table}"
                 for trigger in shape.triggers
@@ -211,7 +230,7 @@ class Preparation:
                 if doubts := mistake.timeline.course(name, point).doubts:
                     raise RefusedError(f"{name} {doubts[0]}")
 
-    def _check_former_keys(
+    def _check_former_foreign_keys(
         self, mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue
     ) -> None:
         """Record a reason to refuse the undo if a DELETE may have cascaded through foreign keys
@@ -227,27 +246,27 @@ class Preparation:
 
         def may_be_child(table: Table | None) -> bool:
             return table is None or any(
-                may_have_referred(timeline, catalogue, table, shape)
+                may_have_had_foreign_key(timeline, catalogue, table, shape)
                 for shape in shapes
                 if shape.table in uses
             )
 
         for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
             found = list(hazards.dropped_key_hazards(ddl.gtid, ddl.statement, schemas))
-            if found and not drops_no_cascade(timeline, point, names):
+            if found and not drops_no_cascading_key(timeline, point, names):
                 tables = () if ddl.statement.has_unknown_tables else ddl.statement.tables
                 if not tables or any(may_be_child(timeline.present(it, point)) for it in tables):
                     self._plan.of_ddl += found
         self._plan.of_ddl += [
             hazards.replaced_table_hazard(table)
-            for table in replaced_tables(timeline)
+            for table in find_replaced_tables(timeline)
             if table.schema in schemas
-            and not had_no_cascade(timeline, table, timeline.start, names)
+            and not had_no_cascading_key(timeline, table, timeline.start, names)
             and may_be_child(table)
         ]
         for shape in shapes:
             keys, use = [key for key in shape.children if key.on_delete], uses.get(shape.table)
-            if keys and use and are_added_since(timeline, max(use.names), keys):
+            if keys and use and foreign_keys_added_after(timeline, max(use.names), keys):
                 use.cascading.remove(DELETE)
 
     def _read_definitions(
@@ -261,21 +280,23 @@ class Preparation:
         except KingbusError:
             # Check the privileges before passing the error on, because a table that seems to be
             # missing may only be hidden from this user.
-            self._session.require(rights.ALWAYS, tables)
+            self._session.require(rights.REQUIRED_UNDO_PRIVILEGES, tables)
             raise
-        self._session.require(rights.ALWAYS, [shape.table for shape in shapes])
+        self._session.require(rights.REQUIRED_UNDO_PRIVILEGES, [shape.table for shape in shapes])
         return shapes
 
-    def _check_rows(self, found: Mapping[str, Found], mistake: Mistake) -> None:
+    def _check_transactions_have_rows(
+        self, found: Mapping[str, FoundTransaction], mistake: Mistake
+    ) -> None:
         with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
         if empty := [gtid for gtid in found if gtid not in with_rows]:
-            text = f"there are no rows in {plain(', '.join(empty), 200)}"
+            text = f"there are no rows in {escape_and_truncate(', '.join(empty), 200)}"
             hint = "for an XA transaction, use the GTID that `kingbus binlog find --table` shows"
             if not with_rows:
                 raise KingbusError(text, hint=hint)
             self._report.warnings.append(f"{text} ({hint})")
 
-    def _is_newer(self, table: Table, moment: float) -> bool:
+    def _is_table_created_after(self, table: Table, moment: float) -> bool:
         """Tell whether the server reports that the table was created or rebuilt after `moment`.
 
         The server is asked because the log lacks DDL that ran with sql_log_bin off.
@@ -289,7 +310,13 @@ class Preparation:
         )
 
     def _report_unlogged_ddl(
-        self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
+        self,
+        table: Table,
+        first: FoundTransaction,
+        stamp: int,
+        history: RelayLogClient,
+        *,
+        is_log_whole: bool,
     ) -> None:
         """Record a hazard for a table that is newer than the mistake although the log has no DDL
         for it.
@@ -306,15 +333,15 @@ class Preparation:
         if is_log_whole and is_explained:
             self._report.warnings.append(
                 f"by its time, {text}: check that the columns in SHOW CREATE TABLE "
-                f"{in_sql(table)} are in their former order"
+                f"{quote_table_name(table)} are in their former order"
             )
         else:
             does = "goes on, if you know that its columns and their order are the same"
-            self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
+            self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
 
 
 def _check_no_recent_ddl(
-    history: History, newest: GtidSet, shapes: Sequence[TableStructure]
+    history: RelayLogClient, newest: GtidSet, shapes: Sequence[TableStructure]
 ) -> None:
     """Raise KingbusError if the transactions `newest`, which committed while the undo was being
     prepared, have altered a table to undo or one of its parent tables.
@@ -324,16 +351,18 @@ def _check_no_recent_ddl(
     """
     tables = {shape.table for shape in shapes}
     tables.update(key.parent for shape in shapes for key in shape.parents)
-    for ddl in history.logged_ddl(history.ddl_among(newest), {each.schema for each in tables}):
+    for ddl in history.read_ddl_statements(
+        history.find_ddl_in_gtid_set(newest), {each.schema for each in tables}
+    ):
         statement = ddl.statement
         if statement.may_drop_constraint or any(map(statement.may_alter, tables)):
             raise KingbusError(
-                f"a table was altered a moment ago: {plain(statement.text, 120)}",
+                f"a table was altered a moment ago: {escape_and_truncate(statement.text, 120)}",
                 hint="repeat the command",
             )
 
 
-def _altered_parents(
+def _find_altered_parent_tables(
     shapes: Iterable[TableStructure], mistake: Mistake
 ) -> Iterator[tuple[Table, str]]:
     """Yield the parent tables whose rows may have changed without row events, each with the
@@ -349,7 +378,7 @@ def _altered_parents(
             yield key.parent, f"it {doubts[0]}"
 
 
-def _columns(
+def _read_columns_by_table(
     catalogue: Catalogue, shapes: Iterable[TableStructure], later: LaterLog
 ) -> dict[Table, Sequence[Definition]]:
     """Return the column definitions of the tables to undo, and of their parent tables whose rows

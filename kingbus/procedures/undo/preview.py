@@ -12,21 +12,26 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import in_sql, quoted
+from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
 from kingbus.procedures.undo.hazards import keys_cascading_update
-from kingbus.procedures.undo.reports import rows_text
+from kingbus.procedures.undo.reports import format_row_count
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, SkipReason, pairs
-from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.stages import (
+    SET_SERVER_TIME_ZONE_SQL,
+    SET_UTC_TIME_ZONE_SQL,
+    SkipReason,
+    pairs,
+)
+from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
-_CHECK_VIOLATED: Final = 3819
-_CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
+_CHECK_VIOLATED_ERROR_CODE: Final = 3819
+_CHECK_CONSTRAINT_PATTERN: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
-class Preview:
+class DryRunConstraintChecker:
     """Predicts in a dry run whether an undo would violate a constraint. The checks write only to
     temporary tables.
 
@@ -34,7 +39,7 @@ class Preview:
     whenever the set of skipped rows changes.
     """
 
-    def __init__(self, session: Session, tables: Sequence[TableWork], generation: int) -> None:
+    def __init__(self, session: Session, tables: Sequence[TableUndo], generation: int) -> None:
         self.unchecked: list[str] = []
         """Descriptions of the checks that only the real run can make. `check` fills this list."""
         self._session = session
@@ -77,7 +82,7 @@ class Preview:
             elif not shape.shows_triggers:
                 self.unchecked.append(f"what the triggers of {table} do, if it has any")
             if work.planned.keys() & {INSERT, UPDATE}:
-                self._try_rows(work)
+                self._validate_restored_rows(work)
                 self.unchecked += [
                     f"whether other rows of {table} have the same values in unique key {name}"
                     for name in shape.computed_unique
@@ -85,55 +90,58 @@ class Preview:
                 if shape.unique and not shape.key:
                     self.unchecked.append(f"whether unique values of {table} are taken")
 
-    def _try_rows(self, work: TableWork) -> None:
+    def _validate_restored_rows(self, work: TableUndo) -> None:
         """Insert the restored rows into an empty copy of their table, so that the server validates
         them.
         """
         session, table = self._session, work.shape.table
-        work.verify_copies()
+        work.verify_copied_values()
         name = f"#kingbus_e{list(self._works).index(table)}"
         copy = quoted(table.schema, name)
         try:
-            session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {in_sql(table)}")
+            session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {quote_table_name(table)}")
         # Report the constraints as unchecked if the server cannot create the temporary copy, as for
         # a table with partitions or a FULLTEXT index.
         except ServerRefusedError:
             self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
             return
-        error = self._fill(work, copy)
+        error = self._insert_rows_into_copy(work, copy)
         # Retry without the rows that applications wrote during the dry run. Each statement has its
         # own snapshot, so the conflicting rows may never have existed together.
         if error and (count := work.drop_rows_written_meanwhile()):
             self.unchecked.append(
-                f"the constraints of {table} for {rows_text(count)} written during the dry run"
+                f"the constraints of {table} for {format_row_count(count)} "
+                "written during the dry run"
             )
-            error = self._fill(work, copy)
+            error = self._insert_rows_into_copy(work, copy)
         if error is None:
             return
         reason = str(error)
         # MySQL renames the constraints in a copied table, so restore their names.
-        if error.code == _CHECK_VIOLATED:
-            names = self._checks_of(in_sql(table))
-            for condition, given in self._checks_of(copy).items():
+        if error.code == _CHECK_VIOLATED_ERROR_CODE:
+            names = self._read_check_constraints(quote_table_name(table))
+            for condition, given in self._read_check_constraints(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
         reason = reason.replace(name, table.name)
         raise RefusedError(f"{table} would not take its former rows: {reason}") from error
 
-    def _fill(self, work: TableWork, copy: str) -> ServerRefusedError | None:
+    def _insert_rows_into_copy(self, work: TableUndo, copy: str) -> ServerRefusedError | None:
         try:
-            self._session.run(SERVERS_ZONE, work.stage.copy_wanted(copy))
+            self._session.run(SET_SERVER_TIME_ZONE_SQL, work.stage.copy_restored_rows_sql(copy))
         except ServerRefusedError as error:
             return error
         finally:
-            self._session.run(UTC_ZONE)
+            self._session.run(SET_UTC_TIME_ZONE_SQL)
         return None
 
-    def _checks_of(self, table: str) -> dict[str, str]:
+    def _read_check_constraints(self, table: str) -> dict[str, str]:
         """Map the condition of each CHECK constraint of the table to the constraint's name."""
         definition = str(self._session.ask(f"SHOW CREATE TABLE {table}")[0][1])
-        return {condition: name for name, condition in _CHECK.findall(definition)}
+        return {
+            condition: name for name, condition in _CHECK_CONSTRAINT_PATTERN.findall(definition)
+        }
 
-    def _rows_with_children(self, work: TableWork) -> Iterator[int]:
+    def _rows_with_children(self, work: TableUndo) -> Iterator[int]:
         cascading = keys_cascading_update(
             work.shape, work.logged.use.cascading, work.logged.updated
         )
@@ -143,17 +151,22 @@ class Preview:
             # Find out whether a trigger may satisfy the foreign key, by deleting the child rows or
             # by assigning them to another parent row.
             is_mended = any(
-                t.removes_from(key.child)
-                or (t.may_write_to(key.child) and not t.adds_to(key.child))
+                t.deletes_from_table(key.child)
+                or (t.may_write_to(key.child) and not t.inserts_into_table(key.child))
                 for t in self._fired
             )
             if not self._can_check_key(key, is_mended=is_mended):
                 continue
-            values = work.stage.named_columns("h", key.referenced)
-            condition = f"{self._parents(key, values)} < 1 AND {self._children(key, values)} > 0"
+            values = work.stage.qualify_column_names("h", key.referenced)
+            condition = (
+                f"{self._count_parent_rows_sql(key, values)} < 1 AND "
+                f"{self._count_child_rows_sql(key, values)} > 0"
+            )
             if key in cascading:
                 condition += f" AND p.kind = '{DELETE}'"
-            for number, kind, row in self._read(work, key, work.stage.held_rows(condition)):
+            for number, kind, row in self._read(
+                work, key, work.stage.select_current_keys_sql(condition)
+            ):
                 if work.shape.key and kind.decode() == DELETE:
                     yield number
                 else:
@@ -161,9 +174,9 @@ class Preview:
                         key.parent, row, f"is referred to by rows that stay: {key}"
                     )
 
-    def _rows_without_parent(self, work: TableWork) -> Iterator[int]:
+    def _rows_without_parent(self, work: TableUndo) -> Iterator[int]:
         for key in work.shape.parents:
-            is_mended = any(t.adds_to(key.parent) for t in self._fired) or any(
+            is_mended = any(t.inserts_into_table(key.parent) for t in self._fired) or any(
                 key.parent == link.child
                 for other in self._works.values()
                 for link in keys_cascading_update(
@@ -172,8 +185,12 @@ class Preview:
             )
             if not self._can_check_key(key, is_mended=is_mended):
                 continue
-            parents = self._parents(key, work.stage.named_columns("w", key.columns))
-            for number, row in work.read(work.stage.referring_rows(key, f"{parents} < 1")):
+            parents = self._count_parent_rows_sql(
+                key, work.stage.qualify_column_names("w", key.columns)
+            )
+            for number, row in work.read(
+                work.stage.select_referring_rows_sql(key, f"{parents} < 1")
+            ):
                 if work.shape.key:
                     yield number
                 else:
@@ -181,13 +198,13 @@ class Preview:
                         key.child, row, f"would refer to a row that is gone: {key}"
                     )
 
-    def _read(self, work: TableWork, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
+    def _read(self, work: TableUndo, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
         """Run a query that counts child rows, and record the foreign key as unchecked if it times
         out.
 
         A few parent rows may have millions of children.
         """
-        for part in work.stage.in_parts(query):
+        for part in work.stage.split_by_row_ranges(query):
             if (rows := self._session.query_with_time_limit(part)) is None:
                 self.unchecked.append(f"{key}, whose rows take too long to count")
                 return
@@ -210,10 +227,10 @@ class Preview:
             self.unchecked.append(str(key))
         return False
 
-    def _parents(self, key: ForeignKey, values: Sequence[str]) -> str:
+    def _count_parent_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
         return self._count(key.parent, key.referenced, values, is_parent=True)
 
-    def _children(self, key: ForeignKey, values: Sequence[str]) -> str:
+    def _count_child_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
         return self._count(key.child, key.columns, values, is_parent=False)
 
     def _count(
@@ -222,7 +239,9 @@ class Preview:
         """Build an SQL expression that counts the rows that would have these values after the
         undo.
         """
-        now = f"(SELECT COUNT(*) FROM {in_sql(table)} r WHERE {pairs('r', names, values)})"
+        now = (
+            f"(SELECT COUNT(*) FROM {quote_table_name(table)} r WHERE {pairs('r', names, values)})"
+        )
         if (work := self._works.get(table)) is None:
             return now
         places = [work.logged.places[name] for name in names]

@@ -79,7 +79,7 @@ class UndoReport:
         """
         return sum(each.changed + (each.undone if self.planned else 0) for each in self.tables)
 
-    def later_work(self) -> Iterator[str]:
+    def describe_later_writes(self) -> Iterator[str]:
         """Yield report lines about the rows that applications have updated or inserted since the
         transactions to undo.
 
@@ -92,7 +92,7 @@ class UndoReport:
             (inserted, "Inserted since, perhaps in place of rows that come back"),
         ):
             if self.planned and (total := sum(count for _, count, _ in tables)):
-                yield f"{text} ({rows_text(total)}):"
+                yield f"{text} ({format_row_count(total)}):"
                 for table, count, keys in tables:
                     if keys:
                         yield f"  {table} ({'), ('.join(keys)})"
@@ -100,5 +100,5 @@ class UndoReport:
                         yield f"  and {count - len(keys):,} more of {table}: see --limit"
 
 
-def rows_text(count: int) -> str:
+def format_row_count(count: int) -> str:
     return counted(count, "row")

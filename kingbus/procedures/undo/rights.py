@@ -3,26 +3,26 @@
 from dataclasses import replace
 from typing import Final
 
-from kingbus.servers.privileges import SEE_REPLICATION, Needs, PrivilegeNeed
+from kingbus.servers.privileges import SEE_REPLICATION, PrivilegeNeed, PrivilegeNeeds
 
-ALWAYS: Final[Needs] = (
+REQUIRED_UNDO_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="read the tables", both=("SELECT",), on=None),
     PrivilegeNeed(
         purpose="compare rows", both=("CREATE TEMPORARY TABLES",), on=None, on_schemas=True
     ),
     PrivilegeNeed(purpose="change rows", both=("INSERT", "UPDATE", "DELETE"), on=None),
 )
-SEE_TRIGGERS: Final[Needs] = (
+SEE_TRIGGERS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see their triggers", both=("TRIGGER",), on=None),
 )
 """The privilege to see triggers. It is optional: without it, possible triggers count as a
 hazard.
 """
-SEE_SOURCES: Final[Needs] = tuple(
+REPLICA_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = tuple(
     replace(need, purpose="see whether it is a replica, if another server logged the mistake")
     for need in SEE_REPLICATION
 )
-SET_FORMAT: Final[Needs] = (
+SET_BINLOG_FORMAT_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
         purpose="log rows although binlog_format is not ROW",
         mysql=("SESSION_VARIABLES_ADMIN",),
@@ -30,4 +30,6 @@ SET_FORMAT: Final[Needs] = (
     ),
 )
 
-SOMETIMES: Final = SEE_TRIGGERS + SEE_SOURCES + SET_FORMAT
+OPTIONAL_UNDO_PRIVILEGES: Final = (
+    SEE_TRIGGERS_PRIVILEGES + REPLICA_STATUS_PRIVILEGES + SET_BINLOG_FORMAT_PRIVILEGES
+)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql, quoted
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name, quoted
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.course import SchemaHistory
 from kingbus.statements.statement import Table
@@ -17,7 +17,7 @@ from kingbus.statements.statement import Table
 _SAMPLE_ROWS: Final = 1000
 
 
-def check_rotation(
+def check_table_rotation(
     session: Session, catalogue: Catalogue, shape: TableStructure, course: SchemaHistory
 ) -> Iterator[str]:
     """Raise RefusedError if a new table with this table's former name seems to contain its rows.
@@ -26,10 +26,10 @@ def check_rotation(
     changed while they were copied.
     """
     for step, table in course.namesakes:
-        if _may_share_rows(session, catalogue, shape, table):
+        if _tables_may_share_rows(session, catalogue, shape, table):
             reason = f"{table} may have got its rows, and would stay as the mistake left them"
             raise RefusedError(f"{shape.table} {step.doubt(reason)}")
-        query = f"SELECT * FROM {in_sql(table)} LIMIT 10"
+        query = f"SELECT * FROM {quote_table_name(table)} LIMIT 10"
         if catalogue.is_readable(table) and session.ask(query):
             yield (
                 f"the rows are put back in {shape.table}, whose former name {step} gave to "
@@ -37,7 +37,7 @@ def check_rotation(
             )
 
 
-def _may_share_rows(
+def _tables_may_share_rows(
     session: Session, catalogue: Catalogue, old: TableStructure, new: Table
 ) -> bool:
     """Tell whether a sample of the new table's rows resembles rows of the old table.
@@ -58,9 +58,12 @@ def _may_share_rows(
         alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
     for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
-        sample = f"SELECT {', '.join(names)} FROM {in_sql(new)} {order} LIMIT {_SAMPLE_ROWS}"
+        sample = (
+            f"SELECT {', '.join(names)} FROM {quote_table_name(new)} {order} LIMIT {_SAMPLE_ROWS}"
+        )
         found = session.query_with_time_limit(
-            f"SELECT 1 FROM ({sample}) n JOIN {in_sql(old.table)} o ON {condition} LIMIT 1"
+            f"SELECT 1 FROM ({sample}) n JOIN {quote_table_name(old.table)} "
+            f"o ON {condition} LIMIT 1"
         )
         if found is None or found:
             return True

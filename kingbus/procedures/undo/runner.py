@@ -10,30 +10,43 @@ from typing import IO, Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
-from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.mistakes.log.later_log import UNDO_MARK
+from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.log.later_log import UNDO_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
-from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
-from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, in_sql
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
+from kingbus.procedures.mistakes.row_files import (
+    list_rows_needing_backfill,
+    write_rows_to_json_file,
+)
+from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, quote_table_name
 from kingbus.procedures.progress import Update, begin_phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.preparation import Preparation
-from kingbus.procedures.undo.preview import Preview
+from kingbus.procedures.undo.preview import DryRunConstraintChecker
 from kingbus.procedures.undo.reports import UndoReport
-from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
-from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, SkipReason, count_orphans
-from kingbus.procedures.undo.table_work import TableWork
-from kingbus.procedures.undo.unknown_copies import check_copies
-from kingbus.rows.sessions import LAX_MODE
+from kingbus.procedures.undo.session import (
+    DEADLOCK_ERROR_CODE,
+    DUPLICATE_KEY_ERROR_CODES,
+    MISSING_PARENT_ERROR_CODES,
+    Session,
+)
+from kingbus.procedures.undo.stages import (
+    SET_SERVER_TIME_ZONE_SQL,
+    SET_UTC_TIME_ZONE_SQL,
+    SkipReason,
+    count_orphans,
+)
+from kingbus.procedures.undo.table_work import TableUndo
+from kingbus.procedures.undo.unknown_copies import check_no_table_copy_undone
+from kingbus.rows.sessions import SET_NON_STRICT_MODE_SQL
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT
 
-_ATTEMPTS_MAX: Final = 10
-_GENERATIONS_MAX: Final = 20
+_DEADLOCK_ATTEMPTS_MAX: Final = 10
+_FOREIGN_KEY_PASSES_MAX: Final = 20
 
 
 class Undo:
@@ -61,7 +74,7 @@ class Undo:
         self._preparation = Preparation(session, options, report, self._plan)
         self._is_changed = False
 
-    def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
+    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: Update) -> None:
         try:
             self._preparation.prepare(history, file, bar)
         except NoRowsError as error:
@@ -70,11 +83,11 @@ class Undo:
             # format.
             catalogue = self._read_catalogue()
             for table in error.tables:
-                catalogue.check_unversioned(table)
+                catalogue.check_not_system_versioned(table)
             raise
 
-    def prepare_last(self, mistake: Mistake) -> None:
-        self._preparation.prepare_last(mistake)
+    def prepare_last_transactions(self, mistake: Mistake) -> None:
+        self._preparation.prepare_last_transactions(mistake)
 
     def run(self, bar: Update) -> None:
         """Perform the undo, or only report its effects if the option `applies` is false."""
@@ -83,10 +96,10 @@ class Undo:
         # file is written.
         if migrations:
             rows = (
-                backfill_rows(work.shape, migrations, work.logged.former_rows())
+                list_rows_needing_backfill(work.shape, migrations, work.logged.former_rows())
                 for work in self._plan.tables
             )
-            report.backfill_file = write_rows("backfill", chain.from_iterable(rows))
+            report.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
         is_needed = False
         try:
             self._run(bar)
@@ -111,14 +124,14 @@ class Undo:
             work.load(advance)
             keys = work.shape.children if work.has_replaced_rows else ()
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
-        check_copies(self._plan)
+        check_no_table_copy_undone(self._plan)
         # Turn strict SQL mode off if the rows have values that strict mode rejects, because those
         # values must be restored too. The result is verified later.
         if session.has_lax_values:
-            session.run(LAX_MODE)
+            session.run(SET_NON_STRICT_MODE_SQL)
         if not options.applies:
             try:
-                self._preview(bar)
+                self._perform_dry_run(bar)
             except (RefusedError, ServerRefusedError):
                 # Check for a concurrent ALTER TABLE before passing the error on, because the ALTER
                 # TABLE would be the real cause.
@@ -127,12 +140,12 @@ class Undo:
             self._check_definitions_unchanged()
             return
         warnings = list(report.warnings)
-        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+        for attempts_left in reversed(range(_DEADLOCK_ATTEMPTS_MAX)):
             report.tables, report.warnings, report.applied = [], list(warnings), False
             try:
-                self._attempt(bar)
+                self._attempt_undo_transaction(bar)
             except ServerError as error:
-                if error.code != DEADLOCK or not attempts_left:
+                if error.code != DEADLOCK_ERROR_CODE or not attempts_left:
                     raise
                 # Roll back after the deadlock and try again. The rollback also returns the
                 # temporary tables to their loaded state.
@@ -141,13 +154,13 @@ class Undo:
                 return
 
     def close(self) -> None:
-        for parent in self._parents():
+        for parent in self._list_parent_key_trackers():
             parent.close()
 
-    def _parents(self) -> list[ParentKeys]:
+    def _list_parent_key_trackers(self) -> list[ParentKeyTracker]:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
-    def _preview(self, bar: Update) -> None:
+    def _perform_dry_run(self, bar: Update) -> None:
         """Perform a dry run.
 
         The dry run begins no transaction, because a transaction would hold the tables' metadata
@@ -155,10 +168,10 @@ class Undo:
         """
         report, tables = self._report, self._plan.tables
         warnings = list(report.warnings)
-        for generation in range(_GENERATIONS_MAX):
+        for generation in range(_FOREIGN_KEY_PASSES_MAX):
             report.tables, report.warnings = [], list(warnings)
-            self._compare(bar, locks=False)
-            preview = Preview(self._session, tables, generation)
+            self._compare_all_tables(bar, locks=False)
+            preview = DryRunConstraintChecker(self._session, tables, generation)
             if not preview.skip_foreign_key_conflicts():
                 break
         else:
@@ -172,16 +185,16 @@ class Undo:
             for work, found in zip(tables, report.tables, strict=True)
         )
 
-    def _attempt(self, bar: Update) -> None:
+    def _attempt_undo_transaction(self, bar: Update) -> None:
         report = self._report
         warnings = list(report.warnings)
-        for generations_left in reversed(range(_GENERATIONS_MAX)):
+        for generations_left in reversed(range(_FOREIGN_KEY_PASSES_MAX)):
             report.tables, report.warnings = [], list(warnings)
-            self._begin()
-            self._compare(bar, locks=True)
+            self._begin_and_lock_tables()
+            self._compare_all_tables(bar, locks=True)
             try:
                 if report.planned:
-                    self._change(bar)
+                    self._change_and_verify_rows(bar)
                 break
             except RefusedError:
                 if not (generations_left and self._skip_foreign_key_conflicts()):
@@ -189,7 +202,7 @@ class Undo:
         # Write the file of skipped rows before the commit, so that no committed undo lacks it.
         if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
-            report.skipped_file = write_rows("skipped", rows)
+            report.skipped_file = write_rows_to_json_file("skipped", rows)
         if report.planned:
             self._end()
 
@@ -200,7 +213,7 @@ class Undo:
         the changes have been made. The caller must try again, because a row that is kept may need
         its own parent, and a row that is not restored leaves its children without a parent.
         """
-        if self._plan.is_last or not self._is_changed or self._checks.rollback_risk():
+        if self._plan.is_last or not self._is_changed or self._checks.describe_rollback_risk():
             return False
         # Skip the parent rows that are still referenced first, because keeping a parent row may
         # prevent orphaned child rows.
@@ -213,9 +226,9 @@ class Undo:
                 return True
         return False
 
-    def _compare(self, bar: Update, *, locks: bool) -> None:
+    def _compare_all_tables(self, bar: Update, *, locks: bool) -> None:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
-        for work in _with_progress(bar, "comparing", self._plan.tables):
+        for work in _iterate_with_progress(bar, "comparing", self._plan.tables):
             self._report.tables.append(work.compare(locks=locks, limit=self._options.limit))
         self._report.unchecked = [
             f"whether rows of {work.shape.table} have changed since or are undone already: it has "
@@ -225,13 +238,13 @@ class Undo:
         ]
         self._checks.judge()
 
-    def _change(self, bar: Update) -> None:
+    def _change_and_verify_rows(self, bar: Update) -> None:
         # Foreign key checks are disabled because no order of tables satisfies circular keys, and
         # because no key may cascade by accident.
         self._session.run("SET foreign_key_checks = 0")
         self._is_changed = False
         works = {work.shape.table: work for work in reversed(self._plan.tables)}
-        shapes = triggers.writers_first([work.shape for work in works.values()])
+        shapes = triggers.sort_tables_by_trigger_writes([work.shape for work in works.values()])
         ordered = [works[shape.table] for shape in shapes]
         fired = [t for w in ordered for t in w.shape.triggers if t.kind in w.fired and t.may_write]
         rows_max = {
@@ -242,38 +255,38 @@ class Undo:
         assert self._plan.catalogue is not None
         keys = triggers.keys_triggers_may_break(self._plan.catalogue.foreign_keys, fired)
         orphans = {key: self._session.ask(count_orphans(key))[0][0] for key in keys}
-        self._apply(ordered, bar)
+        self._apply_row_changes(ordered, bar)
         self._is_changed = True
-        for work in _with_progress(bar, "verifying", ordered):
-            work.verify(is_disturbed=self._plan.is_disturbed)
+        for work in _iterate_with_progress(bar, "verifying", ordered):
+            work.verify(is_disturbed=self._plan.triggers_may_write_rows)
             if work in rows_max and (more := work.count_rows() - rows_max[work]) > 0:
                 self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
             if self._session.ask(count_orphans(key))[0][0] > count:
                 raise RefusedError(f"triggers would leave rows without their parent: {key}")
 
-    def _apply(self, ordered: Sequence[TableWork], bar: Update) -> None:
+    def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: Update) -> None:
         # Use the server's time zone, because a trigger may choose the row to write by a local date.
-        if self._plan.is_disturbed or any(work.computes_local_times for work in ordered):
-            self._session.run(SERVERS_ZONE)
+        if self._plan.triggers_may_write_rows or any(work.computes_local_times for work in ordered):
+            self._session.run(SET_SERVER_TIME_ZONE_SQL)
         try:
-            for work in _with_progress(bar, "undoing", ordered):
-                work.apply(is_disturbed=self._plan.is_disturbed)
-                if work.shape.triggers or self._plan.is_disturbed:
-                    work.correct()
+            for work in _iterate_with_progress(bar, "undoing", ordered):
+                work.apply(is_disturbed=self._plan.triggers_may_write_rows)
+                if work.shape.triggers or self._plan.triggers_may_write_rows:
+                    work.correct_trigger_changes()
             # Correct all tables once more, because a trigger may have written to a table that was
             # already undone.
-            if self._plan.is_disturbed:
+            if self._plan.triggers_may_write_rows:
                 for work in ordered:
-                    work.correct()
+                    work.correct_trigger_changes()
         finally:
-            self._session.run(UTC_ZONE)
+            self._session.run(SET_UTC_TIME_ZONE_SQL)
 
-    def _triggers_may_add_rows(self, work: TableWork, fired: Sequence[Trigger]) -> bool:
+    def _triggers_may_add_rows(self, work: TableUndo, fired: Sequence[Trigger]) -> bool:
         """Tell whether triggers may insert extra rows into a table in which the undo inserts or
         deletes.
         """
-        if not (self._plan.is_disturbed and work.planned.keys() & {INSERT, DELETE}):
+        if not (self._plan.triggers_may_write_rows and work.planned.keys() & {INSERT, DELETE}):
             return False
         table = work.shape.table
         return (not work.shape.key and {INSERT, DELETE} <= work.planned.keys()) or any(
@@ -282,12 +295,12 @@ class Undo:
             for each in fired
         )
 
-    def _begin(self) -> None:
+    def _begin_and_lock_tables(self) -> None:
         """Begin the transaction, and take metadata locks that block DDL on the tables."""
         session = self._session
         session.run("BEGIN")
         for work in self._plan.tables:
-            session.ask(f"SELECT 1 FROM {in_sql(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
+            session.ask(f"SELECT 1 FROM {quote_table_name(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
         self._check_definitions_unchanged()
 
     def _read_catalogue(self) -> Catalogue:
@@ -314,21 +327,26 @@ class Undo:
         if any(work.was_deleted_again(advance) for work in self._plan.tables):
             return False
         if not all(
-            hazard.option in self._options.accepted for hazard in self._checks.found_hazards()
+            hazard.option in self._options.accepted for hazard in self._checks.collect_hazards()
         ):
             return False
         for work in self._plan.tables:
-            work.name_new_rows()
-        self._begin()
+            work.format_newly_inserted_keys()
+        self._begin_and_lock_tables()
         advance = begin_phase(bar, "undoing", self._plan.own_size)
         try:
             tables = [work.insert_directly(advance) for work in self._plan.tables]
         except ServerError as error:
-            if error.code not in {*DUPLICATE, *NO_PARENT, DEADLOCK}:
+            if error.code not in {
+                *DUPLICATE_KEY_ERROR_CODES,
+                *MISSING_PARENT_ERROR_CODES,
+                DEADLOCK_ERROR_CODE,
+            }:
                 raise
         else:
             if not (
-                self._session.warnings or any(p.is_in_doubt or p.unread for p in self._parents())
+                self._session.warnings
+                or any(p.is_in_doubt or p.unread for p in self._list_parent_key_trackers())
             ):
                 self._report.tables = tables
                 self._report.warnings += self._checks.warnings()
@@ -337,14 +355,16 @@ class Undo:
         return False
 
     def _end(self) -> None:
-        self._session.run(*self._options.along, f"SAVEPOINT `{UNDO_MARK}`")
+        self._session.run(*self._options.along, f"SAVEPOINT `{UNDO_SAVEPOINT_NAME}`")
         self._before_commit()
         self._report.applied = None
         self._session.run("COMMIT")
         self._report.applied = True
 
 
-def _with_progress(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
+def _iterate_with_progress(
+    bar: Update, verb: str, tables: Sequence[TableUndo]
+) -> Iterable[TableUndo]:
     for work in tables:
         bar(description=f"{verb} {work.shape.table}")
         yield work

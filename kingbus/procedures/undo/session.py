@@ -14,32 +14,40 @@ from typing import Any, Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.undo import rights
-from kingbus.rows.sessions import LAX_MODE, SESSION, STRICT_MODE, needs_lax_mode
+from kingbus.rows.sessions import (
+    SESSION_SETUP_STATEMENTS,
+    SET_NON_STRICT_MODE_SQL,
+    SET_STRICT_MODE_SQL,
+    needs_non_strict_mode,
+)
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
 from kingbus.servers.errors import ServerError
-from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
-from kingbus.servers.privileges import Grants, Needs
+from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
+from kingbus.servers.privileges import Grants, PrivilegeNeeds
 from kingbus.statements.statement import Table
 
-DUPLICATE: Final = frozenset((1022, 1062, 1586))
-NO_PARENT: Final = frozenset((1216, 1452))
-DEADLOCK: Final = 1213
-_HINTS: Final = {
+DUPLICATE_KEY_ERROR_CODES: Final = frozenset((1022, 1062, 1586))
+MISSING_PARENT_ERROR_CODES: Final = frozenset((1216, 1452))
+DEADLOCK_ERROR_CODE: Final = 1213
+_HINTS_BY_ERROR_CODE: Final = {
     **dict.fromkeys(
-        (1205, DEADLOCK), "another transaction holds some of the rows; repeat the command"
+        (1205, DEADLOCK_ERROR_CODE),
+        "another transaction holds some of the rows; repeat the command",
     ),
     1045: "give the password by KINGBUS_TARGET_PASSWORD or --target-password-file",
 }
-_DENIED_HINT: Final = "grant the privilege; an undo also reads the tables that foreign keys lead to"
+_ACCESS_DENIED_HINT: Final = (
+    "grant the privilege; an undo also reads the tables that foreign keys lead to"
+)
 _LOGIN_SECONDS_MAX: Final = 30.0
 _ANSWER_SECONDS_MAX: Final = 6 * 3600
-_BRIEF_SECONDS_MAX: Final = 1
-_TIMED_OUT: Final = frozenset((1028, 1969, 3024))
+_DRY_RUN_QUERY_SECONDS_MAX: Final = 1
+_QUERY_TIMEOUT_ERROR_CODES: Final = frozenset((1028, 1969, 3024))
 """The error codes of a query that timed out. MySQL 5.7 reports an aborted sort (1028)."""
-_STATEMENT_BYTES: Final = 1 << 20
-_PAGE_ROWS: Final = 5000
-_LONG_VALUE: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
+_INSERT_STATEMENT_BYTES: Final = 1 << 20
+_ROWS_PER_QUERY_PAGE: Final = 5000
+_STRING_LITERAL_PATTERN: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
 
 
 class Session:
@@ -48,7 +56,12 @@ class Session:
     """
 
     def __init__(
-        self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
+        self,
+        address: Address,
+        *,
+        user: str,
+        password: Secret,
+        policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
     ) -> None:
         self.address = address
         # This lock guards the connection, because `load` inserts rows in one thread while its row
@@ -71,12 +84,12 @@ class Session:
             self._dialect = client.dialect()
         self.is_mariadb = self._dialect.is_mariadb
         self._packet_bytes = int(self.ask("SELECT @@max_allowed_packet")[0][0])
-        self._statement_bytes = min(_STATEMENT_BYTES, self._packet_bytes // 4)
+        self._statement_bytes = min(_INSERT_STATEMENT_BYTES, self._packet_bytes // 4)
         self.is_mysql_8 = not self.is_mariadb and self._dialect.version >= (8,)
         """Whether the server is MySQL 8 or later."""
         read_only = "transaction_read_only" if self.is_mysql_8 else "tx_read_only"
         self.run(
-            *SESSION,
+            *SESSION_SETUP_STATEMENTS,
             f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",
             # An undo writes like an application, so making the server read-only must stop it too.
             f"SET SESSION {read_only} = @@GLOBAL.{read_only}",
@@ -102,14 +115,14 @@ class Session:
         TABLE.
         """
         if self.is_mariadb:
-            query = f"SET STATEMENT max_statement_time = {_BRIEF_SECONDS_MAX} FOR {query}"
+            query = f"SET STATEMENT max_statement_time = {_DRY_RUN_QUERY_SECONDS_MAX} FOR {query}"
         else:
-            limit = f"/*+ MAX_EXECUTION_TIME({_BRIEF_SECONDS_MAX * 1000}) */"
+            limit = f"/*+ MAX_EXECUTION_TIME({_DRY_RUN_QUERY_SECONDS_MAX * 1000}) */"
             query = f"SELECT {limit}{query.removeprefix('SELECT')}"
         try:
             return self.ask(query)
         except ServerError as error:
-            if error.code not in _TIMED_OUT:
+            if error.code not in _QUERY_TIMEOUT_ERROR_CODES:
                 raise
             return None
 
@@ -124,11 +137,13 @@ class Session:
         The query must end with a WHERE condition, and `number` must be its first column.
         """
         last = -1
-        while page := self.ask(f"{query} AND {number} > {last} ORDER BY 1 LIMIT {_PAGE_ROWS}"):
+        while page := self.ask(
+            f"{query} AND {number} > {last} ORDER BY 1 LIMIT {_ROWS_PER_QUERY_PAGE}"
+        ):
             yield page
             last = page[-1][0]
 
-    def run_at(self, moment: Decimal, *statements: str) -> None:
+    def run_at_timestamp(self, moment: Decimal, *statements: str) -> None:
         """Run statements with NOW() set to the Unix time `moment`, or to the real time if `moment`
         is 0.
         """
@@ -144,7 +159,7 @@ class Session:
         with self._used() as client:
             return client.grants()
 
-    def require(self, needs: Needs, tables: Collection[Table] = ()) -> None:
+    def require(self, needs: PrivilegeNeeds, tables: Collection[Table] = ()) -> None:
         """Raise KingbusError if the user lacks a privilege."""
         with self._used() as client:
             client.require(needs, tables=tables, is_logged=True)
@@ -159,7 +174,7 @@ class Session:
 
     def sources(self) -> list[str]:
         """List the addresses of the servers from which the target server replicates."""
-        self.require(rights.SEE_SOURCES)
+        self.require(rights.REPLICA_STATUS_PRIVILEGES)
         with self._used() as client:
             return [channel.address for channel in client.replica_status()]
 
@@ -176,7 +191,7 @@ class Session:
                 for name, values in batches(rows, self._statement_bytes):
                     statement = f"{inserts[name]} VALUES", f"({'),('.join(values)})"
                     count += running.result() if running else 0
-                    running = thread.submit(self._insert, *statement)
+                    running = thread.submit(self._run_insert_statement, *statement)
                 return count + (running.result() if running else 0)
             except KeyboardInterrupt:
                 # Interrupt the running statement, because the inserting thread may be waiting for a
@@ -184,14 +199,14 @@ class Session:
                 self._client.interrupt()
                 raise
 
-    def _insert(self, head: str, values: str) -> int:
-        is_lax = needs_lax_mode(values)
+    def _run_insert_statement(self, head: str, values: str) -> int:
+        is_lax = needs_non_strict_mode(values)
         if len(head.encode()) + len(values) + 16 > self._packet_bytes:
             self._variables = 0
-            values = _LONG_VALUE.sub(self._send_as_variable, values)
+            values = _STRING_LITERAL_PATTERN.sub(self._send_as_variable, values)
         if is_lax:
             self.has_lax_values = True
-            self.run(LAX_MODE)
+            self.run(SET_NON_STRICT_MODE_SQL)
         try:
             with self._used() as client:
                 count, warnings = client.change(head + values)
@@ -199,7 +214,7 @@ class Session:
             return count
         finally:
             if is_lax:
-                self.run(STRICT_MODE)
+                self.run(SET_STRICT_MODE_SQL)
 
     def _send_as_variable(self, literal: re.Match[str]) -> str:
         """Send a long literal to a user variable in pieces, and return the SQL that replaces the
@@ -231,7 +246,11 @@ class Session:
             with self._lock:
                 yield self._client
         except ServerError as error:
-            error.hint = _DENIED_HINT if error.is_denied else _HINTS.get(error.code, "")
+            error.hint = (
+                _ACCESS_DENIED_HINT
+                if error.is_password_rejected
+                else _HINTS_BY_ERROR_CODE.get(error.code, "")
+            )
             raise
 
 

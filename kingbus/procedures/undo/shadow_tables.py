@@ -8,18 +8,18 @@ copied.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.shapes import Ask, Catalogue, in_sql
+from kingbus.procedures.mistakes.shapes import Catalogue, QueryFunction, quote_table_name
 from kingbus.procedures.undo import triggers
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
-_PROGRESS: Final = "_ghc"
+_GH_OST_PROGRESS_SUFFIX: Final = "_ghc"
 """The name suffix of the table in which gh-ost records its progress."""
-_KEPT_CHARS_MIN: Final = 50
+_TABLE_NAME_PREFIX_CHARS_MIN: Final = 50
 """An online schema change may truncate a long table name when it names its shadow table, but keeps
 at least this many characters.
 """
@@ -33,10 +33,10 @@ class ShadowTables:
     themselves. The methods raise RefusedError if an undo would be unsafe.
     """
 
-    def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
+    def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: QueryFunction) -> None:
         self.shadows: set[Table] = set()
         """The shadow tables of online schema changes that were found for the tables to undo.
-        `leave_out` fills this set.
+        `exclude_shadow_tables` fills this set.
         """
         self._mistake = mistake
         self._uses = mistake.uses
@@ -56,7 +56,7 @@ class ShadowTables:
             " WHERE event_object_schema IN %s AND event_manipulation = 'DELETE'"
         )
 
-    def leave_out(self) -> list[str]:
+    def exclude_shadow_tables(self) -> list[str]:
         """Exclude the shadow tables of online schema changes from the tables to undo, and return a
         note for the report about each excluded table.
         """
@@ -77,7 +77,7 @@ class ShadowTables:
         for shadow in left:
             del self._uses[shadow]
         self._check_hidden_triggers()
-        self._check_successors()
+        self._check_replacement_tables()
         return [
             f"{shadow} is left out of the undo, since it only follows the changes of {table}"
             for shadow, table in left.items()
@@ -105,10 +105,12 @@ class ShadowTables:
         for own in self._uses:
             for other in self._present | self._uses.keys():
                 for shadow, table in (own, other), (other, own):
-                    if _is_named_after(shadow, table) and not self._is_namesake(shadow, table):
+                    if _has_shadow_name_of_table(
+                        shadow, table
+                    ) and not self._is_only_named_like_shadow(shadow, table):
                         yield shadow, table
 
-    def _is_namesake(self, shadow: Table, table: Table) -> bool:
+    def _is_only_named_like_shadow(self, shadow: Table, table: Table) -> bool:
         """Tell whether `shadow` is an ordinary table that is merely named like a shadow of `table`.
 
         That is the case if one transaction changed both tables although `table` has no trigger.
@@ -128,11 +130,13 @@ class ShadowTables:
         """
         for table in self._with_triggers:
             own = self._catalogue.triggers(table)
-            for copy in triggers.copies(table, own, self._uses):
-                if overwrites := any(t.kind == UPDATE and t.adds_to(copy) for t in own):
+            for copy in triggers.find_trigger_filled_copies(table, own, self._uses):
+                if overwrites := any(t.kind == UPDATE and t.inserts_into_table(copy) for t in own):
                     self._check_unique_keys(copy, table)
-                apart = self._kinds_only_in_copy(copy, table)
-                if apart == {INSERT} or (overwrites and UPDATE in self._kinds(table)):
+                apart = self._change_kinds_only_in_copy(copy, table)
+                if apart == {INSERT} or (
+                    overwrites and UPDATE in self._change_kinds_of_table(table)
+                ):
                     if apart - {INSERT}:
                         raise RefusedError(
                             f"{copy} was changed both directly and by the triggers of {table}",
@@ -140,24 +144,26 @@ class ShadowTables:
                         )
                     yield copy, table
 
-    def _kinds(self, table: Table) -> set[str]:
+    def _change_kinds_of_table(self, table: Table) -> set[str]:
         return self._uses[table].kinds if table in self._uses else set()
 
-    def _gtids(self, table: Table) -> set[str]:
+    def _gtids_that_changed_table(self, table: Table) -> set[str]:
         return set(self._uses[table].gtids) if table in self._uses else set()
 
     def _are_changed_together(self, one: Table, other: Table) -> bool:
-        return not self._gtids(one).isdisjoint(self._gtids(other))
+        return not self._gtids_that_changed_table(one).isdisjoint(
+            self._gtids_that_changed_table(other)
+        )
 
-    def _kinds_only_in_copy(self, copy: Table, table: Table) -> set[str]:
+    def _change_kinds_only_in_copy(self, copy: Table, table: Table) -> set[str]:
         """Return the kinds of changes (insert, update, delete) that were made to the table `copy`
         by transactions that did not also change `table`.
         """
-        if self._gtids(copy) <= self._gtids(table):
+        if self._gtids_that_changed_table(copy) <= self._gtids_that_changed_table(table):
             return set()
         turns = {run.turn for run in self._mistake.runs(table)} if table in self._uses else set()
         apart = (run for run in self._mistake.runs(copy) if run.turn not in turns)
-        return {ROW_EVENTS[event[EVENT_TYPE_AT]] for run in apart for event in run.events}
+        return {ROW_EVENTS[event[EVENT_TYPE_OFFSET]] for run in apart for event in run.events}
 
     def _check_swaps_ended(self) -> None:
         """Refuse the undo while an online schema change is in the middle of swapping its tables.
@@ -176,14 +182,14 @@ class ShadowTables:
             table = former and timeline.present(former, timeline.start)
             if not table or key.parent in {table, key.child}:
                 continue
-            if key.child in self._uses or self._kinds(table) - {DELETE}:
+            if key.child in self._uses or self._change_kinds_of_table(table) - {DELETE}:
                 raise RefusedError(
                     f"an online schema change has replaced {table}, but {key.child} still refers "
                     f"to {key.parent}",
                     hint=f"repeat the command when its foreign key refers to {table}",
                 )
 
-    def _check_successors(self) -> None:
+    def _check_replacement_tables(self) -> None:
         """Refuse the undo if a table to undo has since lost its name to another table, which
         triggers may have filled as its copy during an online schema change.
         """
@@ -198,8 +204,8 @@ class ShadowTables:
         """Tell whether triggers may have turned updates of `table` into inserts into `copy`."""
         return (
             copy != table
-            and UPDATE in self._kinds(table)
-            and INSERT in self._kinds(copy)
+            and UPDATE in self._change_kinds_of_table(table)
+            and INSERT in self._change_kinds_of_table(copy)
             and self._are_changed_together(copy, table)
         )
 
@@ -209,11 +215,13 @@ class ShadowTables:
         Online schema change tools write with REPLACE and INSERT IGNORE, which drop duplicates
         silently.
         """
-        if not self._kinds(table) & {DELETE, UPDATE} or shadow.name.endswith(_PROGRESS):
+        if not self._change_kinds_of_table(table) & {DELETE, UPDATE} or shadow.name.endswith(
+            _GH_OST_PROGRESS_SUFFIX
+        ):
             return
         if not {shadow, table} <= self._present:
             return
-        old, new = map(self._catalogue.read_any_table, (table, shadow))
+        old, new = map(self._catalogue.read_table_structure, (table, shadow))
         for key in new.unique:
             if not any(set(unique) <= set(key) for unique in old.unique):
                 raise RefusedError(
@@ -239,15 +247,16 @@ class ShadowTables:
                 if 2 * len(shared) >= len(columns):
                     raise RefusedError(
                         f"this user cannot see whether triggers copy {table} to {other}",
-                        hint=f"to let the user see them: GRANT TRIGGER ON {in_sql(table)}",
+                        hint="to let the user see them: GRANT TRIGGER "
+                        f"ON {quote_table_name(table)}",
                     )
 
 
-def _is_named_after(shadow: Table, table: Table) -> bool:
+def _has_shadow_name_of_table(shadow: Table, table: Table) -> bool:
     # Reject most names with a cheap substring test first, which saves time in a schema with many
     # tables.
-    if table.name[:_KEPT_CHARS_MIN] not in shadow.name:
+    if table.name[:_TABLE_NAME_PREFIX_CHARS_MIN] not in shadow.name:
         return False
     return is_shadow_name(shadow, table) or shadow == Table(
-        table.schema, f"_{table.name}{_PROGRESS}"
+        table.schema, f"_{table.name}{_GH_OST_PROGRESS_SUFFIX}"
     )

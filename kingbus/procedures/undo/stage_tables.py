@@ -8,17 +8,17 @@ CREATE TABLE ... SELECT would also copy the defaults, which may refer to other c
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
-from kingbus.procedures.mistakes.shapes import in_sql, quoted
+from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
+from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
 from kingbus.rows.definitions import Definition
 
-_OFF_PAGE: Final = {"varchar": "text", "varbinary": "blob"}
+_OFF_PAGE_COLUMN_TYPES: Final = {"varchar": "text", "varbinary": "blob"}
 _INDEXED_BYTES_MAX: Final = 3072
-_TOO_WIDE: Final = frozenset((1005, 1117, 1118))
+_TABLE_TOO_WIDE_ERROR_CODES: Final = frozenset((1005, 1117, 1118))
 """The error codes for too many columns or too long a row. MariaDB reports only "Can't create
 table".
 """
-_UNKNOWN_COLUMN: Final = 1054
+_UNKNOWN_COLUMN_ERROR_CODE: Final = 1054
 
 
 class StageTables:
@@ -27,23 +27,23 @@ class StageTables:
     It starts with plain definitions, and falls back to workarounds if the server rejects them.
     """
 
-    def __init__(self, logged: LoggedTable, number: int) -> None:
+    def __init__(self, logged: TableChangeDecoder, number: int) -> None:
         self.is_wide = False
         """Whether the real rows are too wide to add the row number `n`. If so, each row is split
         across two tables, and long strings are stored as TEXT or BLOB.
         """
         self._logged = logged
         self._defined = {each.name: each for each in logged.shape.columns if not each.is_hidden}
-        self._real = self._model = in_sql(logged.shape.table)
+        self._real = self._model = quote_table_name(logged.shape.table)
         self._bare = quoted(logged.shape.table.schema, f"#kingbus_o{number}")
 
     def work_around_error(self, code: int) -> bool:
         """Switch to table definitions that avoid the server error `code`; return False if none
         do.
         """
-        if code in _TOO_WIDE and not self.is_wide:
+        if code in _TABLE_TOO_WIDE_ERROR_CODES and not self.is_wide:
             self.is_wide = True
-        elif code == _UNKNOWN_COLUMN and self._model == self._real:
+        elif code == _UNKNOWN_COLUMN_ERROR_CODE and self._model == self._real:
             self._model = self._bare
         else:
             return False
@@ -62,7 +62,7 @@ class StageTables:
                 f"CREATE TEMPORARY TABLE {self._bare} (`#n` INT DEFAULT 0 PRIMARY KEY)"
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )
-            for each in filter(_may_be_garbled, self._defined.values()):
+            for each in filter(_members_may_be_misreported, self._defined.values()):
                 yield f"ALTER TABLE {self._bare} ALTER {quoted(each.name)} DROP DEFAULT"
 
     def create(self, name: str, own: str, places: Iterable[int]) -> str:
@@ -75,11 +75,11 @@ class StageTables:
         for at in places:
             column = self._defined[logged.columns[at].name]
             type_ = column.declared
-            if _may_be_garbled(column):
+            if _members_may_be_misreported(column):
                 copied.append(f"t.{quoted(column.name)} AS c{at}")
                 continue
             if self.is_wide and column.octets > _INDEXED_BYTES_MAX and at not in logged.key:
-                type_ = _OFF_PAGE.get(column.type, type_)
+                type_ = _OFF_PAGE_COLUMN_TYPES.get(column.type, type_)
             if column.charset != "binary":
                 type_ += f" CHARACTER SET {column.charset} COLLATE {column.collation}"
             columns.append(f"c{at} {type_} NULL")
@@ -93,7 +93,7 @@ class StageTables:
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 
 
-def _may_be_garbled(column: Definition) -> bool:
+def _members_may_be_misreported(column: Definition) -> bool:
     """Tell whether information_schema may misreport an ENUM or SET, by showing `?` for emoji or
     bytes.
     """

@@ -17,10 +17,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
-from kingbus.procedures.mistakes.comparison import is_same
+from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.changes import Change, LaterOutcome, compared
-from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
-from kingbus.procedures.mistakes.shapes import in_sql, quoted
+from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
+from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
 from kingbus.procedures.undo.stage_tables import StageTables
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
@@ -32,25 +32,34 @@ the former value.
 The third code is for a timestamp column such as one with ON UPDATE CURRENT_TIMESTAMP, which is
 restored only if it has not changed since the transactions to undo.
 """
-_ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
+_TEMPORARY_TABLE_ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _LOCK_FIRST_ROW: Final = "LIMIT 1 LOCK IN SHARE MODE"
 """A query suffix that takes the first row and locks the parent rows, as a foreign key check
 would.
 """
-TIMES: Final = frozenset({"datetime", "timestamp", "date"})
+DATE_TIME_COLUMN_TYPES: Final = frozenset({"datetime", "timestamp", "date"})
 """The column types to which a trigger may assign NOW()."""
-SERVERS_ZONE: Final = "SET time_zone = @@GLOBAL.time_zone"
+SET_SERVER_TIME_ZONE_SQL: Final = "SET time_zone = @@GLOBAL.time_zone"
 """The statement that selects the applications' time zone, for values that the server computes.
 
 Literals and comparisons need UTC instead.
 """
-UTC_ZONE: Final = "SET time_zone = '+00:00'"
-_PART: Final = "p.n >= 0"
-"""An always-true SQL condition that marks where `in_parts` inserts a range of row numbers, in order
-to split a long statement into short statements.
+SET_UTC_TIME_ZONE_SQL: Final = "SET time_zone = '+00:00'"
+_ROW_RANGE_PLACEHOLDER: Final = "p.n >= 0"
+"""An always-true SQL condition that marks where `split_by_row_ranges` inserts a range of row
+numbers, in order to split a long statement into short statements.
 """
-_PART_ROWS: Final = 2000
-_BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
+_ROWS_PER_SHORT_STATEMENT: Final = 2000
+_BINARY_TYPE_KEYWORDS: Final = (
+    "binary",
+    "blob",
+    "bit",
+    "geom",
+    "point",
+    "line",
+    "polygon",
+    "vector",
+)
 
 
 class SkipReason(IntEnum):
@@ -70,13 +79,13 @@ class SkipReason(IntEnum):
     INHERITED = 12
 
 
-class Staging:
+class UndoSqlBuilder:
     """Builds the SQL statements that compare and undo the rows of one table.
 
     The methods below `values` depend on the rows that `values` has seen, so load the rows first.
     """
 
-    def __init__(self, logged: LoggedTable, number: int) -> None:
+    def __init__(self, logged: TableChangeDecoder, number: int) -> None:
         self._logged = logged
         self._columns, self._key = logged.columns, logged.key
         self._all = range(len(logged.columns))
@@ -89,8 +98,10 @@ class Staging:
         self._held = sorted({*self._key, *referenced, *(logged.places[c] for c in referring)})
         schema = logged.shape.table.schema
         self.tables = StageTables(logged, number)
-        self._names = {each: quoted(schema, f"#kingbus_{each}_{number}") for each in _ALIASES}
-        self._names["t"] = in_sql(logged.shape.table)
+        self._names = {
+            each: quoted(schema, f"#kingbus_{each}_{number}") for each in _TEMPORARY_TABLE_ALIASES
+        }
+        self._names["t"] = quote_table_name(logged.shape.table)
 
     # -- loading ----------------------------------------------------------------------------
 
@@ -105,17 +116,20 @@ class Staging:
         yield table("p", f", kind BINARY(6), {mask}, {facts}")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
-        for alias in self._with_second_halves("lfwh"):
-            yield table(alias, places=self._places(alias))
+        for alias in self._expand_split_table_aliases("lfwh"):
+            yield table(alias, places=self._column_indexes_of_table(alias))
 
     def drop(self) -> str:
-        return f"DROP TEMPORARY TABLE IF EXISTS {', '.join(self._names[it] for it in _ALIASES)}"
+        return (
+            "DROP TEMPORARY TABLE IF EXISTS "
+            f"{', '.join(self._names[it] for it in _TEMPORARY_TABLE_ALIASES)}"
+        )
 
     def inserts(self) -> dict[str, str]:
         """Return the start of an INSERT for each temporary table, to which `Session.load` appends
         rows.
         """
-        return {alias: self.insert(alias) for alias in self._with_second_halves("plfwm")}
+        return {alias: self.insert(alias) for alias in self._expand_split_table_aliases("plfwm")}
 
     def insert(self, alias: str) -> str:
         """Build the start of an INSERT into all columns of the table with this alias."""
@@ -124,7 +138,7 @@ class Staging:
             return f"INSERT INTO {self._names['t']} ({columns})"
         if alias in "pmd":
             return f"INSERT INTO {self._names[alias]}"
-        columns = "".join(f", c{at}" for at in self._places(alias))
+        columns = "".join(f", c{at}" for at in self._column_indexes_of_table(alias))
         return f"INSERT INTO {self._names[alias]} (n{columns})"
 
     def values(self, number: int, change: Change) -> Iterator[tuple[str, str]]:
@@ -172,9 +186,10 @@ class Staging:
         """Yield SQL that marks a row to be skipped if the row has changed since the transactions to
         undo.
 
-        For a table without a key, the SQL only stores the row checksums that `scans` needs.
+        For a table without a key, the SQL only stores the row checksums that `keyless_scan_queries`
+        needs.
         """
-        yield self.drop_marked()
+        yield self.unplan_skipped_rows_sql()
         if self._key:
             yield from self._compare_by_key(lock)
             return
@@ -182,11 +197,11 @@ class Staging:
             # Store one checksum for each group of identical rows, because joining identical rows to
             # each other would square their number.
             yield (
-                f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
-                f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
+                f"{self.insert('d')} SELECT p.n, {self._row_checksum_sql(alias)}"
+                f" FROM {self._from_tables_sql('p' + alias)} WHERE p.model = p.n"
             )
 
-    def scans(self, lock: str) -> Iterator[str]:
+    def keyless_scan_queries(self, lock: str) -> Iterator[str]:
         """Yield the queries that find the rows to skip in a table without a key. Each scans the
         table.
         """
@@ -203,46 +218,53 @@ class Staging:
 
         `written` lists the foreign keys of child tables that were written since the mistake.
         """
-        yield self.drop_marked()
+        yield self.unplan_skipped_rows_sql()
         for fate, mark in (
             (LaterOutcome.REWRITTEN, SkipReason.REWRITTEN),
             (LaterOutcome.ADOPTED, SkipReason.ADOPTED),
         ):
-            yield f"{self.insert('m')} SELECT n, {mark} FROM {self._from('p')} WHERE fate = {fate}"
+            yield (
+                f"{self.insert('m')} SELECT n, {mark} FROM "
+                f"{self._from_tables_sql('p')} WHERE fate = {fate}"
+            )
         for key in written:
-            own = self.named_columns("l", key.referenced)
+            own = self.qualify_column_names("l", key.referenced)
             yield (
                 f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {SkipReason.INHERITED}"
-                f" FROM {self._from('pl')} STRAIGHT_JOIN {in_sql(key.child)} c"
+                f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN {quote_table_name(key.child)} c"
                 f" ON {pairs('c', key.columns, own)} WHERE p.tied AND p.kind = '{UPDATE}'"
-                f" AND {_PART}"
+                f" AND {_ROW_RANGE_PLACEHOLDER}"
             )
-        yield self.drop_marked()
+        yield self.unplan_skipped_rows_sql()
         if self._held:
-            held = self._list("t" if self._key else "l", self._held)
-            found = self._join("l") if self._key else ""
+            held = self._column_list_sql("t" if self._key else "l", self._held)
+            found = self._join_real_table_sql("l") if self._key else ""
             yield (
                 f"{self.insert('h')} SELECT p.n, {held}"
-                f" FROM {self._from('pl')} {found} WHERE {_PART}"
+                f" FROM {self._from_tables_sql('pl')} {found} WHERE {_ROW_RANGE_PLACEHOLDER}"
             )
-        for piece in self._with_second_halves("w") if self._masked else ():
+        for piece in self._expand_split_table_aliases("w") if self._masked else ():
             yield (
-                f"{self.insert(piece)} SELECT p.n, {self._list('t', self._places(piece))}"
-                f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}' AND {_PART}"
+                f"{self.insert(piece)} SELECT p.n, "
+                f"{self._column_list_sql('t', self._column_indexes_of_table(piece))}"
+                f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l')} "
+                f"WHERE p.kind = '{UPDATE}' AND {_ROW_RANGE_PLACEHOLDER}"
             )
         for at in sorted(self._masked):
             yield (
-                f"UPDATE {self._from('pflw')}"
-                f" SET {self._column('w', at)} = {self._column('f', at)}"
-                f" WHERE {_mask(at)} = '{_PUT_BACK}'"
-                f" OR {_mask(at)} = '{_CLOCK}' AND {self._same('w', 'l', [at])}"
+                f"UPDATE {self._from_tables_sql('pflw')}"
+                f" SET {self._qualified_column_sql('w', at)} = "
+                f"{self._qualified_column_sql('f', at)}"
+                f" WHERE {_column_mask_code_sql(at)} = '{_PUT_BACK}'"
+                f" OR {_column_mask_code_sql(at)} = '{_CLOCK}' AND {self._same('w', 'l', [at])}"
             )
 
     def _compare_by_key(self, lock: str) -> Iterator[str]:
-        mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._absent("t")
+        mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._row_is_absent_sql("t")
         yield (
-            f"{mark} {SkipReason.UNDONE} FROM {self._from('pw')} {self._join('w')}"
-            f" WHERE {_PART} AND {self._same('t', 'w', self._known)}{lock}"
+            f"{mark} {SkipReason.UNDONE} FROM {self._from_tables_sql('pw')} "
+            f"{self._join_real_table_sql('w')}"
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND {self._same('t', 'w', self._known)}{lock}"
         )
         # Count a missing row as deleted only if the binlog shows a DELETE, because otherwise a
         # cascade or a trigger may have changed the row's key.
@@ -250,32 +272,38 @@ class Staging:
         yield (
             f"{mark} IF({absent}, IF(p.fate, {SkipReason.UNDONE}, {unexplained}), "
             f"{SkipReason.CHANGED})"
-            f" FROM {self._from('pl')} {self._join('l', 'LEFT JOIN')}"
-            f" WHERE {_PART} AND p.kind = '{DELETE}' AND ({absent}"
+            f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l', 'LEFT JOIN')}"
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{DELETE}' AND ({absent}"
             f" OR NOT {self._same('t', 'l', self._known)}){lock}"
         )
         if self._masked:
             yield (
-                f"{mark} CASE WHEN NOT {self._absent('u')} AND {self._same_in_mask('u', 'f')}"
+                f"{mark} CASE WHEN NOT {self._row_is_absent_sql('u')} AND "
+                f"{self._restored_columns_match_sql('u', 'f')}"
                 f" THEN {SkipReason.UNDONE} WHEN {absent} THEN {SkipReason.GONE} ELSE "
                 f"{SkipReason.CHANGED} END"
-                f" FROM {self._from('pfl')} {self._join('l', 'LEFT JOIN')}"
-                f" {self._join('f', 'LEFT JOIN', 'u')}"
-                f" WHERE {_PART} AND ({absent} OR NOT {self._same_in_mask('t', 'l')}){lock}"
+                f" FROM {self._from_tables_sql('pfl')} "
+                f"{self._join_real_table_sql('l', 'LEFT JOIN')}"
+                f" {self._join_real_table_sql('f', 'LEFT JOIN', 'u')}"
+                f" WHERE {_ROW_RANGE_PLACEHOLDER} AND ({absent} OR NOT "
+                f"{self._restored_columns_match_sql('t', 'l')}){lock}"
             )
 
     def store_key_digests(self) -> tuple[str, ...]:
         """Return SQL that stores a checksum of the current key of each row to undo.
 
-        The search for unique key conflicts (`mark_taken`) uses the checksums to recognize rows that
-        the undo itself changes.
+        The search for unique key conflicts (`mark_unique_conflicts_sql`) uses the checksums to
+        recognize rows that the undo itself changes.
         """
         return (
             f"DELETE FROM {self._names['d']}",
-            f"{self.insert('d')} SELECT p.n, {self._digest('h')} FROM {self._from('ph')}",
+            (
+                f"{self.insert('d')} SELECT p.n, {self._row_checksum_sql('h')} "
+                f"FROM {self._from_tables_sql('ph')}"
+            ),
         )
 
-    def mark_taken(self, lock: str, *, inserts: bool) -> Iterator[str]:
+    def mark_unique_conflicts_sql(self, lock: str, *, inserts: bool) -> Iterator[str]:
         """Yield SQL that marks a row to be skipped if restoring it would violate a unique key.
 
         The conflicting row is either a row that the undo does not change, or a newer row that the
@@ -286,46 +314,57 @@ class Staging:
             if -1 not in places and (inserts or self._masked.intersection(places)):
                 yield (
                     f"REPLACE INTO {self._names['m']} SELECT p.n, {SkipReason.TAKEN}"
-                    f" FROM {self._from('pw')} STRAIGHT_JOIN {self._from('t')}"
-                    f" ON {self._equal('t', 'w', places)} LEFT JOIN {self._by_digest()}"
-                    f" {self._by_number('h', 'd', 'LEFT JOIN')}"
+                    f" FROM {self._from_tables_sql('pw')} "
+                    f"STRAIGHT_JOIN {self._from_tables_sql('t')}"
+                    f" ON {self._columns_equal_sql('t', 'w', places)} "
+                    f"LEFT JOIN {self._join_by_checksum_sql()}"
+                    f" {self._join_by_row_number_sql('h', 'd', 'LEFT JOIN')}"
                     f" AND {self._same('t', 'h', self._key)}"
-                    f" WHERE {_PART} AND {_writes_any_column(places)} GROUP BY p.n HAVING "
+                    f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
+                    f"{_writes_any_column(places)} GROUP BY p.n HAVING "
                     f"COUNT(h.n) = 0{lock}"
                 )
                 # If several rows to restore have the same unique value, skip the oldest. This
                 # happens when a job has deleted a row, and later also the row that replaced it.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
-                    given = " AND ".join(f"NOT {self._column('w', at)} <=> NULL" for at in places)
+                    given = " AND ".join(
+                        f"NOT {self._qualified_column_sql('w', at)} <=> NULL" for at in places
+                    )
                     yield (
                         f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {SkipReason.TAKEN}"
-                        f" FROM {self._from('pw')} WHERE {given}"
-                        f" GROUP BY {self._list('w', places)}"
+                        f" FROM {self._from_tables_sql('pw')} WHERE {given}"
+                        f" GROUP BY {self._column_list_sql('w', places)}"
                         f" HAVING COUNT(*) > 1 AND MAX({_writes_any_column(places)})"
                     )
 
-    def drop_marked(self) -> str:
+    def unplan_skipped_rows_sql(self) -> str:
         plan = self._names["p"]
-        return f"DELETE {plan} FROM {self._from('m')} STRAIGHT_JOIN {plan} ON {plan}.n = m.n"
+        return (
+            f"DELETE {plan} FROM {self._from_tables_sql('m')} "
+            f"STRAIGHT_JOIN {plan} ON {plan}.n = m.n"
+        )
 
-    def count_planned(self) -> str:
-        return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
+    def count_planned_rows_sql(self) -> str:
+        return f"SELECT kind, COUNT(*) FROM {self._from_tables_sql('p')} GROUP BY kind"
 
     def splits_tied_rows_query(self) -> str:
         """Build a query that tells whether the undo would skip some, but not all, of the rows that
         took each other's keys. Undoing only some of them would lose or duplicate rows.
         """
-        return f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from('p')} WHERE tied"
+        return (
+            f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from_tables_sql('p')} WHERE tied"
+        )
 
-    def count_marked(self) -> str:
-        return f"SELECT mark, COUNT(*) FROM {self._from('m')} GROUP BY mark"
+    def count_skipped_rows_sql(self) -> str:
+        return f"SELECT mark, COUNT(*) FROM {self._from_tables_sql('m')} GROUP BY mark"
 
-    def name_marked(self, limit: int) -> str:
+    def label_skipped_rows_sql(self, limit: int) -> str:
         return (
             f"SELECT m.mark, IF(l.n IS NULL, {self._row_label_sql('w')}, "
             f"{self._row_label_sql('l')})"
-            f" FROM {self._from('m')} {self._by_number('l', 'm', 'LEFT JOIN')}"
-            f" {self._by_number('w', 'm', 'LEFT JOIN')}"
+            f" FROM {self._from_tables_sql('m')} "
+            f"{self._join_by_row_number_sql('l', 'm', 'LEFT JOIN')}"
+            f" {self._join_by_row_number_sql('w', 'm', 'LEFT JOIN')}"
             f" ORDER BY m.mark = {SkipReason.UNDONE}, m.n LIMIT {limit}"
         )
 
@@ -333,19 +372,22 @@ class Staging:
         """Build a query for the row number and the SkipReason of each row that the undo skips. The
         query is meant for `Session.pages`.
         """
-        return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {SkipReason.UNDONE}"
+        return (
+            f"SELECT m.n, m.mark FROM {self._from_tables_sql('m')} "
+            f"WHERE m.mark <> {SkipReason.UNDONE}"
+        )
 
-    def count_written(self) -> str:
-        return f"SELECT COUNT(*) FROM {self._from('p')} WHERE written"
+    def count_rewritten_rows_sql(self) -> str:
+        return f"SELECT COUNT(*) FROM {self._from_tables_sql('p')} WHERE written"
 
-    def name_written(self, limit: int) -> str:
-        rows = self._from("pl")
+    def label_rewritten_rows_sql(self, limit: int) -> str:
+        rows = self._from_tables_sql("pl")
         return (
             f"SELECT {self._row_label_sql('l')} FROM {rows} WHERE "
             f"p.written ORDER BY p.n LIMIT {limit}"
         )
 
-    def name_values(self, literals: Sequence[str]) -> str:
+    def label_row_values_sql(self, literals: Sequence[str]) -> str:
         """Build a query that formats a row for the report, from the literals of its identifying
         columns.
 
@@ -360,30 +402,35 @@ class Staging:
         row = ", ".join(map(value, literals, self._logged.named))
         return f"SELECT {self._row_label_sql('x')} FROM (SELECT {row}) x"
 
-    def count_removed_in(self, table: str, condition: str) -> str:
+    def count_deleted_rows_in_sql(self, table: str, condition: str) -> str:
         """Build a query that counts the rows to delete, and how many of them match a row `r` of
         `table`.
         """
         matches = f"EXISTS (SELECT 1 FROM {table} r WHERE {condition})"
-        rows = f"{self._from('pl')} WHERE {_PART} AND p.kind = '{DELETE}'"
+        rows = (
+            f"{self._from_tables_sql('pl')} WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{DELETE}'"
+        )
         return f"SELECT COUNT(*), IFNULL(SUM({matches}), 0) FROM {rows}"
 
     # -- for a dry run ----------------------------------------------------------------------
 
-    def in_parts(self, statement: str) -> Iterator[str]:
+    def split_by_row_ranges(self, statement: str) -> Iterator[str]:
         """Split a statement into short statements, each for a range of rows.
 
         An ALTER TABLE would wait for a long statement, and all writers would queue behind the ALTER
         TABLE.
         """
-        if _PART not in statement:
+        if _ROW_RANGE_PLACEHOLDER not in statement:
             yield statement
             return
-        for first in range(0, self._count, _PART_ROWS):
-            yield statement.replace(_PART, f"p.n BETWEEN {first} AND {first + _PART_ROWS - 1}")
+        for first in range(0, self._count, _ROWS_PER_SHORT_STATEMENT):
+            yield statement.replace(
+                _ROW_RANGE_PLACEHOLDER,
+                f"p.n BETWEEN {first} AND {first + _ROWS_PER_SHORT_STATEMENT - 1}",
+            )
 
-    def named_columns(self, alias: str, names: Iterable[str]) -> list[str]:
-        return [self._column(alias, self._logged.places[name]) for name in names]
+    def qualify_column_names(self, alias: str, names: Iterable[str]) -> list[str]:
+        return [self._qualified_column_sql(alias, self._logged.places[name]) for name in names]
 
     def balance(self, table: str, places: Sequence[int]) -> Iterator[str]:
         """Yield SQL that fills `table` with the values that the undo adds (sign 1) and removes
@@ -392,11 +439,12 @@ class Staging:
         for alias, sign in ("w", 1), ("h", -1):
             yield (
                 f"INSERT INTO {table} (sign{''.join(f', c{at}' for at in places)})"
-                f" SELECT {sign}, {self._list(alias, places)} FROM {self._from('p' + alias)}"
+                f" SELECT {sign}, {self._column_list_sql(alias, places)} "
+                f"FROM {self._from_tables_sql('p' + alias)}"
             )
 
-    def copy_wanted(self, table: str) -> str:
-        return self._insert_wanted().replace(self._names["t"], table, 1)
+    def copy_restored_rows_sql(self, table: str) -> str:
+        return self._insert_restored_rows_sql().replace(self._names["t"], table, 1)
 
     def mark_written_meanwhile(self) -> Iterator[str]:
         """Yield SQL that marks as skipped the rows to update that other sessions have written since
@@ -408,24 +456,27 @@ class Staging:
                 for at in self._written
             )
             yield (
-                f"{self.insert('m')} SELECT p.n, {SkipReason.CHANGED} FROM {self._from('plw')}"
-                f" {self._join('l', 'LEFT JOIN')}"
-                f" WHERE {_PART} AND NOT ({kept} AND {self._same_in_mask('t', 'l')})"
+                f"{self.insert('m')} SELECT p.n, {SkipReason.CHANGED} "
+                f"FROM {self._from_tables_sql('plw')}"
+                f" {self._join_real_table_sql('l', 'LEFT JOIN')}"
+                f" WHERE {_ROW_RANGE_PLACEHOLDER} AND NOT ({kept} AND "
+                f"{self._restored_columns_match_sql('t', 'l')})"
             )
 
-    def held_rows(self, condition: str) -> str:
-        rows = f"{self._from('phl')} WHERE {_PART} AND {condition}"
+    def select_current_keys_sql(self, condition: str) -> str:
+        rows = f"{self._from_tables_sql('phl')} WHERE {_ROW_RANGE_PLACEHOLDER} AND {condition}"
         return f"SELECT p.n, p.kind, {self._row_label_sql('l')} FROM {rows}"
 
-    def referring_rows(self, key: ForeignKey, condition: str) -> str:
+    def select_referring_rows_sql(self, key: ForeignKey, condition: str) -> str:
         """Build a query for the rows to restore that match `condition`, and in which the undo sets
         the columns of this foreign key to values other than NULL.
         """
         places = [self._logged.places[name] for name in key.columns]
-        given = " AND ".join(f"{self._column('w', at)} IS NOT NULL" for at in places)
+        given = " AND ".join(f"{self._qualified_column_sql('w', at)} IS NOT NULL" for at in places)
         return (
-            f"SELECT p.n, {self._row_label_sql('w')} FROM {self._from('pw')}"
-            f" WHERE {_PART} AND {_writes_any_column(places)} AND {given} AND {condition}"
+            f"SELECT p.n, {self._row_label_sql('w')} FROM {self._from_tables_sql('pw')}"
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND {_writes_any_column(places)} "
+            f"AND {given} AND {condition}"
         )
 
     # -- changing ---------------------------------------------------------------------------
@@ -437,59 +488,76 @@ class Staging:
         Like every DELETE with a table alias, it requires a default schema.
         """
         if not self._key:
-            return f"DELETE t FROM {self._by_values('l')}"
-        return f"DELETE t FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{kind}'"
+            return f"DELETE t FROM {self._join_by_all_values_sql('l')}"
+        return (
+            f"DELETE t FROM {self._from_tables_sql('pl')} "
+            f"{self._join_real_table_sql('l')} WHERE p.kind = '{kind}'"
+        )
 
     def update_rows(self) -> str:
-        places = sorted((self._masked | self._self_updating()).intersection(self._written))
-        assigned = ", ".join(f"{self._column('t', at)} = {self._column('w', at)}" for at in places)
-        return f"UPDATE {self._from('plw')} {self._join('l')} SET {assigned}"
+        places = sorted(
+            (self._masked | self._auto_updated_column_indexes()).intersection(self._written)
+        )
+        assigned = ", ".join(
+            f"{self._qualified_column_sql('t', at)} = {self._qualified_column_sql('w', at)}"
+            for at in places
+        )
+        return (
+            f"UPDATE {self._from_tables_sql('plw')} {self._join_real_table_sql('l')} SET {assigned}"
+        )
 
     def insert_rows(self, kind: str, among: Sequence[int] = ()) -> str:
-        return f"{self._insert_wanted()} WHERE p.kind = '{kind}' AND {_row_number_filter(among)}"
+        return (
+            f"{self._insert_restored_rows_sql()} WHERE p.kind = "
+            f"'{kind}' AND {_row_number_filter(among)}"
+        )
 
-    def inserted_times(self, at: int) -> str:
+    def select_insert_times_sql(self, at: int) -> str:
         """Build a query for the rows to insert, each with the Unix time in column `at`, for
         `Session.pages`.
         """
-        time = f"IFNULL(UNIX_TIMESTAMP({self._column('w', at)}), 0)"
-        return f"SELECT p.n, {time} FROM {self._from('pw')} WHERE p.kind = '{INSERT}'"
+        time = f"IFNULL(UNIX_TIMESTAMP({self._qualified_column_sql('w', at)}), 0)"
+        return f"SELECT p.n, {time} FROM {self._from_tables_sql('pw')} WHERE p.kind = '{INSERT}'"
 
     # -- correcting what triggers did; `among` are numbers of rows, and all if there are none ---
 
-    def insert_lacking(self, among: Sequence[int] = ()) -> str:
+    def insert_missing_rows_sql(self, among: Sequence[int] = ()) -> str:
         return (
-            f"{self._insert_wanted()} {self._join('w', 'LEFT JOIN')}"
-            f" WHERE {self._absent('t')} AND {_row_number_filter(among)}"
+            f"{self._insert_restored_rows_sql()} {self._join_real_table_sql('w', 'LEFT JOIN')}"
+            f" WHERE {self._row_is_absent_sql('t')} AND {_row_number_filter(among)}"
         )
 
     def correct_rows(self, among: Sequence[int] = ()) -> str:
         assigned = ", ".join(
-            f"{self._column('t', at)} = {self._column('w', at)}" for at in self._written
+            f"{self._qualified_column_sql('t', at)} = {self._qualified_column_sql('w', at)}"
+            for at in self._written
         )
-        rows = f"{self._from('pw')} {self._join('w')}"
-        return f"UPDATE {rows} SET {assigned} WHERE {self._is_wrong(among)}"
+        rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
+        return f"UPDATE {rows} SET {assigned} WHERE {self._row_is_wrong_sql(among)}"
 
-    def delete_wrong(self, among: Sequence[int] = ()) -> str:
-        return f"DELETE t FROM {self._from('pw')} {self._join('w')} WHERE {self._is_wrong(among)}"
+    def delete_wrong_rows_sql(self, among: Sequence[int] = ()) -> str:
+        return (
+            f"DELETE t FROM {self._from_tables_sql('pw')} {self._join_real_table_sql('w')} "
+            f"WHERE {self._row_is_wrong_sql(among)}"
+        )
 
-    def delete_wanted(self) -> str:
+    def delete_trigger_duplicates_sql(self) -> str:
         """Build a DELETE that removes, from a table without a key, any rows that equal the rows
         which the undo is about to insert.
 
         The earlier comparison found no such rows, so a trigger must have inserted them, and they
         would become duplicates.
         """
-        return f"DELETE t FROM {self._by_values('w')}"
+        return f"DELETE t FROM {self._join_by_all_values_sql('w')}"
 
     def lacking(self) -> str:
         """Build a query for the numbers of restored rows that the table lacks, for
         `Session.pages`.
         """
-        rows = f"{self._from('pw')} {self._join('w', 'LEFT JOIN')}"
-        return f"SELECT p.n FROM {rows} WHERE {self._absent('t')}"
+        rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w', 'LEFT JOIN')}"
+        return f"SELECT p.n FROM {rows} WHERE {self._row_is_absent_sql('t')}"
 
-    def wrong_times(self) -> str:
+    def select_wrong_times_sql(self) -> str:
         """Build a query for the restored rows that still have wrong values, each with the Unix time
         that its wrong time column should have, or 0.
 
@@ -497,12 +565,13 @@ class Staging:
         former time.
         """
         times = "".join(
-            f"IF({self._same('t', 'w', [at])}, NULL, UNIX_TIMESTAMP({self._column('w', at)})), "
+            f"IF({self._same('t', 'w', [at])}, NULL, "
+            f"UNIX_TIMESTAMP({self._qualified_column_sql('w', at)})), "
             for at in self._written
-            if self._columns[at].type in TIMES
+            if self._columns[at].type in DATE_TIME_COLUMN_TYPES
         )
-        rows = f"{self._from('pw')} {self._join('w')}"
-        return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._is_wrong(())}"
+        rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
+        return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._row_is_wrong_sql(())}"
 
     def count_rows(self) -> str:
         """Build a query that counts the table's rows in the undo transaction's snapshot.
@@ -513,30 +582,31 @@ class Staging:
 
     # -- verifying: each query names a row that is wrong --------------------------------------
 
-    def wrong_rows(self) -> str:
+    def select_wrong_row_sql(self) -> str:
         if not self._key:
             return (
                 f"SELECT 'without a key' {self._equal_count_clauses('w', ' FOR UPDATE')} "
                 "<> p.copies LIMIT 1"
             )
         return (
-            f"SELECT {self._row_label_sql('w')} FROM {self._from('pw')} "
-            f"{self._join('w', 'LEFT JOIN')}"
+            f"SELECT {self._row_label_sql('w')} FROM {self._from_tables_sql('pw')} "
+            f"{self._join_real_table_sql('w', 'LEFT JOIN')}"
             f" WHERE NOT {self._same('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
         )
 
-    def unremoved_rows(self) -> str:
+    def select_undeleted_row_sql(self) -> str:
         if not self._key:
             return (
                 f"SELECT 'without a key' {self._equal_count_clauses('l', ' FOR UPDATE')} "
                 "> 0 LIMIT 1"
             )
         return (
-            f"SELECT {self._row_label_sql('l')} FROM {self._from('pl')} {self._join('l')}"
+            f"SELECT {self._row_label_sql('l')} FROM {self._from_tables_sql('pl')} "
+            f"{self._join_real_table_sql('l')}"
             f" WHERE p.kind = '{DELETE}' AND {self._same('t', 'l', self._key)} LIMIT 1 FOR UPDATE"
         )
 
-    def wrong_copies(self) -> Iterator[str]:
+    def miscopied_value_queries(self) -> Iterator[str]:
         """Yield a query that finds a row whose former values were altered when the undo copied them
         between temporary tables.
 
@@ -544,44 +614,49 @@ class Staging:
         """
         if self._masked:
             yield (
-                f"SELECT {self._row_label_sql('f')} FROM {self._from('pfw')}"
-                f" WHERE NOT {self._same_in_mask('w', 'f')} LIMIT 1"
+                f"SELECT {self._row_label_sql('f')} FROM {self._from_tables_sql('pfw')}"
+                f" WHERE NOT {self._restored_columns_match_sql('w', 'f')} LIMIT 1"
             )
 
-    def without_parent(self, key: ForeignKey) -> str:
-        return f"SELECT {self._row_label_sql('w')} {self._from_parentless(key)} {_LOCK_FIRST_ROW}"
+    def select_first_orphan_sql(self, key: ForeignKey) -> str:
+        return (
+            f"SELECT {self._row_label_sql('w')} {self._from_orphan_rows_sql(key)} {_LOCK_FIRST_ROW}"
+        )
 
-    def all_without_parent(self, key: ForeignKey) -> str:
+    def select_all_orphans_sql(self, key: ForeignKey) -> str:
         """Build a query for the row numbers of all restored rows that have no parent row for this
         foreign key. The table must have a unique key.
         """
-        return f"SELECT p.n {self._from_parentless(key)} LOCK IN SHARE MODE"
+        return f"SELECT p.n {self._from_orphan_rows_sql(key)} LOCK IN SHARE MODE"
 
-    def _from_parentless(self, key: ForeignKey) -> str:
+    def _from_orphan_rows_sql(self, key: ForeignKey) -> str:
         places = [self._logged.places.get(name, -1) for name in key.columns]
         own = [f"t.{quoted(name)}" for name in key.columns]
-        rows, written = self._by_values("w"), "TRUE"
+        rows, written = self._join_by_all_values_sql("w"), "TRUE"
         if self._key:
-            rows = f"{self._from('pw')} {self._join('w')}"
+            rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
             if -1 not in places:
                 written = _writes_any_column(places)
         return f"FROM {rows} {_orphan_clauses(key, own, written)}"
 
-    def with_orphans(self, key: ForeignKey) -> str:
-        return f"SELECT {self._row_label_sql('l')} {self._from_orphans(key)} {_LOCK_FIRST_ROW}"
+    def first_referenced_row_sql(self, key: ForeignKey) -> str:
+        return (
+            f"SELECT {self._row_label_sql('l')} "
+            f"{self._from_referenced_rows_sql(key)} {_LOCK_FIRST_ROW}"
+        )
 
-    def all_with_orphans(self, key: ForeignKey) -> str:
+    def all_referenced_rows_sql(self, key: ForeignKey) -> str:
         """Build a query for the row numbers of all rows that the undo has deleted although child
         rows still refer to them.
         """
-        rows = self._from_orphans(key)
+        rows = self._from_referenced_rows_sql(key)
         return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
 
-    def _from_orphans(self, key: ForeignKey) -> str:
+    def _from_referenced_rows_sql(self, key: ForeignKey) -> str:
         own = [f"h.c{self._logged.places[name]}" for name in key.referenced]
         return (
-            f"FROM {self._from('phl')}"
-            f" STRAIGHT_JOIN {in_sql(key.child)} c ON {pairs('c', key.columns, own)}"
+            f"FROM {self._from_tables_sql('phl')}"
+            f" STRAIGHT_JOIN {quote_table_name(key.child)} c ON {pairs('c', key.columns, own)}"
             f" {_orphan_clauses(key, own, 'TRUE')}"
         )
 
@@ -591,61 +666,69 @@ class Staging:
 
     # -- parts ------------------------------------------------------------------------------
 
-    def _insert_wanted(self) -> str:
-        return f"{self.insert('t')} SELECT {self._list('w', self._written)} FROM {self._from('pw')}"
+    def _insert_restored_rows_sql(self) -> str:
+        return (
+            f"{self.insert('t')} SELECT {self._column_list_sql('w', self._written)} "
+            f"FROM {self._from_tables_sql('pw')}"
+        )
 
-    def _is_wrong(self, among: Sequence[int]) -> str:
+    def _row_is_wrong_sql(self, among: Sequence[int]) -> str:
         return f"NOT {self._same('t', 'w', self._written)} AND {_row_number_filter(among)}"
 
-    def _self_updating(self) -> set[int]:
+    def _auto_updated_column_indexes(self) -> set[int]:
         return {at for at in self._all if self._columns[at].updates_itself}
 
-    def _from(self, aliases: str) -> str:
+    def _from_tables_sql(self, aliases: str) -> str:
         """Build a FROM list that joins these tables in a fixed order, as temporary tables lack
         statistics.
         """
         first, rest = aliases[0], aliases[1:]
-        joins = (f" {self._by_number(a, first)}" for a in rest)
+        joins = (f" {self._join_by_row_number_sql(a, first)}" for a in rest)
         return f"{self._names[first]} {first}{''.join(joins)}"
 
-    def _by_number(self, alias: str, other: str, how: str = "STRAIGHT_JOIN") -> str:
+    def _join_by_row_number_sql(self, alias: str, other: str, how: str = "STRAIGHT_JOIN") -> str:
         return " ".join(
             f"{how} {self._names[each]} {each} FORCE INDEX (PRIMARY) ON {each}.n = {other}.n"
-            for each in self._with_second_halves(alias)
+            for each in self._expand_split_table_aliases(alias)
         )
 
-    def _with_second_halves(self, aliases: str) -> list[str]:
+    def _expand_split_table_aliases(self, aliases: str) -> list[str]:
         """List these aliases of temporary tables, followed by the aliases of their overflow tables.
 
         If the real table is too wide for one temporary table, an overflow table such as `l2` stores
         every second column.
         """
-        return [*aliases, *(f"{each}2" for each in aliases if self._is_split(each))]
+        return [*aliases, *(f"{each}2" for each in aliases if self._is_table_split_in_two(each))]
 
-    def _is_split(self, alias: str) -> bool:
+    def _is_table_split_in_two(self, alias: str) -> bool:
         return self.tables.is_wide and alias in "lfw"
 
-    def _places(self, piece: str) -> Sequence[int]:
-        if self._is_split(piece[0]):
+    def _column_indexes_of_table(self, piece: str) -> Sequence[int]:
+        if self._is_table_split_in_two(piece[0]):
             return self._all[1::2] if piece.endswith("2") else self._all[::2]
         return self._held if piece == "h" else self._all
 
-    def _by_digest(self) -> str:
-        return f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._digest('t')}"
+    def _join_by_checksum_sql(self) -> str:
+        return (
+            f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._row_checksum_sql('t')}"
+        )
 
-    def _join(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
+    def _join_real_table_sql(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
         """Build a join to the real table that forces the index of its key.
 
         With stale statistics, which are common after a mistake, the server would otherwise scan the
         table once for each row.
         """
         index = f"FORCE INDEX ({quoted(self._logged.shape.key_index)})"
-        return f"{how} {self._names['t']} {real} {index} ON {self._equal(real, alias, self._key)}"
-
-    def _by_values(self, alias: str) -> str:
         return (
-            f"{self._from('t')} STRAIGHT_JOIN {self._by_digest()}"
-            f" {self._by_number(alias, 'd')}"
+            f"{how} {self._names['t']} {real} {index} ON "
+            f"{self._columns_equal_sql(real, alias, self._key)}"
+        )
+
+    def _join_by_all_values_sql(self, alias: str) -> str:
+        return (
+            f"{self._from_tables_sql('t')} STRAIGHT_JOIN {self._join_by_checksum_sql()}"
+            f" {self._join_by_row_number_sql(alias, 'd')}"
             f" AND {self._same('t', alias, self._written)}"
         )
 
@@ -655,46 +738,55 @@ class Staging:
         The caller appends the comparison operator and its operand.
         """
         return (
-            f"FROM {self._from('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
-            f" FROM {self._by_values(alias)} GROUP BY d.n{lock}) x ON x.n = p.model"
+            f"FROM {self._from_tables_sql('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
+            f" FROM {self._join_by_all_values_sql(alias)} GROUP BY d.n{lock}) x ON x.n = p.model"
             f" WHERE p.kind = '{INSERT if alias == 'w' else DELETE}' AND IFNULL(x.copies, 0)"
         )
 
-    def _column(self, alias: str, at: int) -> str:
+    def _qualified_column_sql(self, alias: str, at: int) -> str:
         if alias in "tu":
             return f"{alias}.{self._columns[at].quoted}"
-        return f"{alias}2.c{at}" if at % 2 and self._is_split(alias) else f"{alias}.c{at}"
+        return (
+            f"{alias}2.c{at}" if at % 2 and self._is_table_split_in_two(alias) else f"{alias}.c{at}"
+        )
 
-    def _list(self, alias: str, places: Iterable[int]) -> str:
-        return ", ".join(self._column(alias, at) for at in places)
+    def _column_list_sql(self, alias: str, places: Iterable[int]) -> str:
+        return ", ".join(self._qualified_column_sql(alias, at) for at in places)
 
-    def _absent(self, alias: str) -> str:
+    def _row_is_absent_sql(self, alias: str) -> str:
         # Test with `<=> NULL`, because IS NULL is also true for a zero date in a column that is NOT
         # NULL.
-        return f"({self._column(alias, self._key[0])} <=> NULL)"
+        return f"({self._qualified_column_sql(alias, self._key[0])} <=> NULL)"
 
-    def _equal(self, one: str, two: str, places: Iterable[int]) -> str:
+    def _columns_equal_sql(self, one: str, two: str, places: Iterable[int]) -> str:
         """Build the condition that these columns are equal under their collation, as in an
         index.
         """
-        return " AND ".join(f"{self._column(one, at)} = {self._column(two, at)}" for at in places)
+        return " AND ".join(
+            f"{self._qualified_column_sql(one, at)} = {self._qualified_column_sql(two, at)}"
+            for at in places
+        )
 
     def _same(self, one: str, two: str, places: Iterable[int]) -> str:
         """Build the condition that these columns are equal byte for byte."""
         each = (
-            is_same(self._columns[at], self._column(one, at), self._column(two, at))
+            values_identical_sql(
+                self._columns[at],
+                self._qualified_column_sql(one, at),
+                self._qualified_column_sql(two, at),
+            )
             for at in places
         )
         return f"({' AND '.join(each)})"
 
-    def _same_in_mask(self, one: str, two: str) -> str:
+    def _restored_columns_match_sql(self, one: str, two: str) -> str:
         each = (
-            f"({_mask(at)} <> '{_PUT_BACK}' OR {self._same(one, two, [at])})"
+            f"({_column_mask_code_sql(at)} <> '{_PUT_BACK}' OR {self._same(one, two, [at])})"
             for at in sorted(self._masked)
         )
         return f"({' AND '.join(each)})"
 
-    def _digest(self, alias: str) -> str:
+    def _row_checksum_sql(self, alias: str) -> str:
         """Build an expression for a checksum of a row's key, or of all its values if it has no key.
 
         The checksum only narrows a search. It is indexed because the values may be too long for an
@@ -704,7 +796,7 @@ class Staging:
         # Convert a TIMESTAMP to Unix time, because the checksum must be the same in every time
         # zone.
         def value(at: int) -> str:
-            column = self._column(alias, at)
+            column = self._qualified_column_sql(alias, at)
             return f"UNIX_TIMESTAMP({column})" if self._columns[at].type == "timestamp" else column
 
         each = (f"CRC32(CAST({value(at)} AS BINARY))" for at in self._key or self._written)
@@ -713,8 +805,8 @@ class Staging:
     def _row_label_sql(self, alias: str) -> str:
         parts = []
         for at in self._logged.named:
-            column, value = self._columns[at], self._column(alias, at)
-            is_binary = any(word in column.type for word in _BINARY)
+            column, value = self._columns[at], self._qualified_column_sql(alias, at)
+            is_binary = any(word in column.type for word in _BINARY_TYPE_KEYWORDS)
             text = f"CONCAT('0x', HEX({value}))" if is_binary else value
             name = f"_utf8mb4 X'{column.name.encode().hex()}'"
             text = f"CONVERT({text} USING utf8mb4) COLLATE utf8mb4_bin"
@@ -729,10 +821,12 @@ def count_orphans(key: ForeignKey) -> str:
     triggers create.
     """
     own = [f"c.{quoted(name)}" for name in key.columns]
-    return f"SELECT COUNT(*) FROM {in_sql(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"
+    return (
+        f"SELECT COUNT(*) FROM {quote_table_name(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"
+    )
 
 
-def _mask(at: int) -> str:
+def _column_mask_code_sql(at: int) -> str:
     return f"SUBSTRING(p.mask, {at + 1}, 1)"
 
 
@@ -741,7 +835,7 @@ def _writes_any_column(places: Iterable[int]) -> str:
 
     The condition is always true for an inserted row, whose mask is empty.
     """
-    each = (f"{_mask(at)} <> '{_KEPT}'" for at in places)
+    each = (f"{_column_mask_code_sql(at)} <> '{_KEPT}'" for at in places)
     return f"({' OR '.join(each)})"
 
 
@@ -757,6 +851,6 @@ def pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
 def _orphan_clauses(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
-        f"LEFT JOIN {in_sql(key.parent)} r ON {pairs('r', key.referenced, values)}"
+        f"LEFT JOIN {quote_table_name(key.parent)} r ON {pairs('r', key.referenced, values)}"
         f" WHERE ({condition}) AND {given} AND r.{quoted(key.referenced[0])} <=> NULL"
     )

@@ -12,25 +12,29 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.mistakes.data_migrations import DataMigration
-from kingbus.procedures.mistakes.history import History, patterns_for
-from kingbus.procedures.mistakes.log.decoders import Decoders
-from kingbus.procedures.mistakes.log.found import Found, is_after
-from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.shapes import in_sql
+from kingbus.procedures.mistakes.shapes import quote_table_name
 from kingbus.procedures.undo.session import Session
 from kingbus.rows.sessions import NULL
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.statements.course import ColumnHistory, ShadowCopy, column_histories
+from kingbus.statements.course import ColumnHistory, ShadowCopy, trace_column_changes
 from kingbus.statements.statement import INSERT, Table
 
-_LISTED_MAX: Final = 50_000
-_CHUNKS_MAX: Final = 50
+_COPY_TRANSACTIONS_MAX: Final = 50_000
+_SAMPLED_TRANSACTIONS_MAX: Final = 50
 _SAMPLE_BYTES_MAX: Final = 64 << 20
 
 
-def check_swaps(
-    history: History, session: Session, logged: LoggedTable, decoders: Decoders, others: GtidSet
+def check_swapped_table_copies(
+    history: RelayLogClient,
+    session: Session,
+    logged: TableChangeDecoder,
+    decoders: RowDecoderCache,
+    others: GtidSet,
 ) -> Iterator[DataMigration]:
     """Yield a DataMigration for each copy that has replaced the table since the mistake, if the
     copy was made by hand or may have skipped a column.
@@ -40,31 +44,35 @@ def check_swaps(
     table, timeline = logged.shape.table, decoders.timeline
     for copy in logged.course.copies:
         created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
-        shadow = patterns_for([copy.shadow])
+        shadow = format_table_patterns([copy.shadow])
         # Ignore single-row inserts if an online schema change tool made the copy, because those
         # only repeat the application's inserts.
         min_rows = 2 if copy.is_by_tool else None
         hits = history.after(created, others, table=shadow, kind=INSERT, min_rows=min_rows)
-        chunks: list[Found] = [
+        chunks: list[FoundTransaction] = [
             {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
-            for hit in islice(takewhile(partial(is_after, swap), hits), _LISTED_MAX)
+            for hit in islice(
+                takewhile(partial(is_logged_after, swap), hits), _COPY_TRANSACTIONS_MAX
+            )
         ]
         if not chunks:
             continue
         text = f"{table} was replaced since by its copy {copy.shadow}"
-        values = _CopiedValues(table, copy, decoders, chunks[:: len(chunks) // _CHUNKS_MAX + 1])
+        values = _CopiedValues(
+            table, copy, decoders, chunks[:: len(chunks) // _SAMPLED_TRANSACTIONS_MAX + 1]
+        )
         history.read(list(values.chunks.values()), values)
         steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
-        changed = [each for each in column_histories(steps) if each.new]
+        changed = [each for each in trace_column_changes(steps) if each.new]
         # A tool fills an added column with its constant default, so only varying values are
         # suspicious.
         if copy.is_by_tool:
             changed = [
                 each
                 for each in changed
-                if not each.old and _is_constant(each) and len(values.values[each.new]) > 1
+                if not each.old and _has_constant_default(each) and len(values.values[each.new]) > 1
             ]
-        if columns := sorted(set(_skipped_columns(session, logged, values))):
+        if columns := sorted(set(_find_uncopied_columns(session, logged, values))):
             text += f", which seems to have skipped column {', '.join(columns)}"
         elif changed or not copy.is_by_tool:
             columns = [each.new for each in changed]
@@ -87,7 +95,11 @@ class _CopiedValues(TransactionReader):
     """
 
     def __init__(
-        self, table: Table, copy: ShadowCopy, decoders: Decoders, chunks: list[Found]
+        self,
+        table: Table,
+        copy: ShadowCopy,
+        decoders: RowDecoderCache,
+        chunks: list[FoundTransaction],
     ) -> None:
         super().__init__()
         self.chunks = {hit["gtid"]: hit for hit in chunks}
@@ -98,7 +110,7 @@ class _CopiedValues(TransactionReader):
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         self._room -= len(event)
         if table.meets(self._shadow) and self._room > 0:
-            point = self._decoders.timeline.point_of(self.chunks[self.gtid])
+            point = self._decoders.timeline.ddl_position_of(self.chunks[self.gtid])
             decoder = self._decoders.of(self._table, table_map, point)
             (rows,) = decoder.decode_all([event])
             for column, values in zip(decoder.columns, zip(*rows.after, strict=True), strict=False):
@@ -106,7 +118,9 @@ class _CopiedValues(TransactionReader):
                     self.values[column.name].update(values)
 
 
-def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValues) -> Iterator[str]:
+def _find_uncopied_columns(
+    session: Session, logged: TableChangeDecoder, copied: _CopiedValues
+) -> Iterator[str]:
     """Yield the columns that a table copy seems to have left out, because all sampled rows of the
     copy have the default value there, although the undo restores other values.
     """
@@ -115,7 +129,7 @@ def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValue
         for at, column in enumerate(logged.columns)
         if len(values := copied.values[column.name]) == 1 and not column.is_generated
         for value in values
-        if value and _is_default(session, logged, column.quoted, value)
+        if value and _is_column_default(session, logged, column.quoted, value)
     }
     for before, after in logged.steps(lambda _: None) if defaults else ():
         for at, default in defaults.items() if before else ():
@@ -123,10 +137,14 @@ def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValue
                 yield logged.columns[at].name
 
 
-def _is_default(session: Session, logged: LoggedTable, column: str, value: str) -> bool:
+def _is_column_default(
+    session: Session, logged: TableChangeDecoder, column: str, value: str
+) -> bool:
     if value == NULL or not value.strip("X'0.:- e"):
         return True
-    query = f"SELECT DEFAULT({column}) <=> {value} FROM {in_sql(logged.shape.table)} LIMIT 1"  # noqa: S608
+    query = (
+        f"SELECT DEFAULT({column}) <=> {value} FROM {quote_table_name(logged.shape.table)} LIMIT 1"  # noqa: S608
+    )
     try:
         return any(is_default for (is_default,) in session.ask(query))
     # The server rejects DEFAULT() if the column has no default, or if its default is an expression.
@@ -134,5 +152,5 @@ def _is_default(session: Session, logged: LoggedTable, column: str, value: str) 
         return False
 
 
-def _is_constant(added: ColumnHistory) -> bool:
+def _has_constant_default(added: ColumnHistory) -> bool:
     return not any(it.default is None or it.is_generated or it.is_numbered for _, it in added.specs)

@@ -5,21 +5,21 @@ from decimal import Decimal
 from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.shapes import quoted
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.hazards import keys_cascading_update
 from kingbus.procedures.undo.reports import TableReport
-from kingbus.procedures.undo.session import DUPLICATE, Session
-from kingbus.procedures.undo.stages import TIMES, SkipReason, Staging
-from kingbus.rows.sessions import LAX_MODE, STRICT_MODE
+from kingbus.procedures.undo.session import DUPLICATE_KEY_ERROR_CODES, Session
+from kingbus.procedures.undo.stages import DATE_TIME_COLUMN_TYPES, SkipReason, UndoSqlBuilder
+from kingbus.rows.sessions import SET_NON_STRICT_MODE_SQL, SET_STRICT_MODE_SQL
 from kingbus.servers.errors import ServerError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
-_ROUNDS_MAX: Final = 50
-_TIME_MAX: Final = 2**31 - 1
-_REASONS: Final = {
+_UNIQUE_KEY_PASSES_MAX: Final = 50
+_SET_TIMESTAMP_MAX: Final = 2**31 - 1
+_SKIP_REASON_TEXTS: Final = {
     SkipReason.UNDONE: "is as before the mistake already",
     SkipReason.CHANGED: "has changed since",
     SkipReason.GONE: "was deleted since, or has another key",
@@ -39,13 +39,13 @@ _FOREIGN_KEY_REASONS: Final = {
 }
 
 
-class TableWork:
+class TableUndo:
     """Loads, compares and undoes the rows of one table. The methods raise RefusedError and
     ServerError.
     """
 
     def __init__(
-        self, session: Session, logged: LoggedTable, number: int, permit: Callable[[], None]
+        self, session: Session, logged: TableChangeDecoder, number: int, permit: Callable[[], None]
     ) -> None:
         """Set up the undo of one table.
 
@@ -77,7 +77,7 @@ class TableWork:
         self._marked: dict[int, int] = {}
         self._new_keys: list[str] = []
         self._session = session
-        self.stage = Staging(logged, number)
+        self.stage = UndoSqlBuilder(logged, number)
 
     @property
     def is_plain_delete(self) -> bool:
@@ -103,9 +103,9 @@ class TableWork:
         return any(c.is_generated for c in columns) and any(c.type == "timestamp" for c in columns)
 
     @property
-    def may_write_others(self) -> bool:
+    def triggers_may_write_others(self) -> bool:
         """Whether the table's triggers may change other rows during the undo."""
-        return any(self._may_write(kind) for kind in self.fired)
+        return any(self._trigger_may_write_rows(kind) for kind in self.fired)
 
     @property
     def has_hidden_changes(self) -> bool:
@@ -117,7 +117,7 @@ class TableWork:
         )
 
     @property
-    def ties(self) -> list[str]:
+    def foreign_key_skip_reasons(self) -> list[str]:
         """One description for each way in which foreign keys have caused rows to be skipped."""
         return [text for mark, text in _FOREIGN_KEY_REASONS.items() if mark in self._marked]
 
@@ -129,15 +129,15 @@ class TableWork:
         logged = self.logged
         return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
 
-    def name_new_rows(self) -> None:
+    def format_newly_inserted_keys(self) -> None:
         """Format the keys of the rows inserted since the mistake, for the report.
 
         Call this method after the later log has been read, and before any row is locked.
         """
-        queries = map(self.stage.name_values, self.logged.new_rows.first)
+        queries = map(self.stage.label_row_values_sql, self.logged.new_rows.first)
         self._new_keys = [self._session.ask(query)[0][0] for query in queries]
 
-    def _new_report(self, **found: Any) -> TableReport:
+    def _make_table_report(self, **found: Any) -> TableReport:
         return TableReport(
             table=str(self.shape.table),
             inserted_since=self.logged.new_rows.count,
@@ -148,7 +148,7 @@ class TableWork:
     def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
         rows = (("t", ",".join(before)) for before, _ in self.logged.steps(advance))
         count = self._session.load({"t": self.stage.insert("t")}, rows)
-        return self._new_report(insert=count)
+        return self._make_table_report(insert=count)
 
     def load(self, advance: Callable[[int], None]) -> None:
         """Load the row images to undo from the binlog into temporary tables on the server, without
@@ -163,20 +163,20 @@ class TableWork:
         self._session.run(f"USE {quoted(self.shape.table.schema)}")
         # Turn strict SQL mode off while creating the temporary tables, because it rejects some
         # existing types, such as an ENUM with a duplicate member.
-        self._session.run(LAX_MODE)
-        self._create_stages()
-        self._session.run(STRICT_MODE)
+        self._session.run(SET_NON_STRICT_MODE_SQL)
+        self._create_temporary_tables()
+        self._session.run(SET_STRICT_MODE_SQL)
         self._session.load(self.stage.inserts(), rows())
-        self.name_new_rows()
+        self.format_newly_inserted_keys()
 
-    def _create_stages(self) -> None:
+    def _create_temporary_tables(self) -> None:
         try:
             self._session.run(*self.stage.create())
         except ServerError as error:
             if not self.stage.tables.work_around_error(error.code):
                 raise
             self._session.run(self.stage.drop())
-            self._create_stages()
+            self._create_temporary_tables()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
         """Compare the table's rows with the rows that the mistake left, and plan the undo.
@@ -188,26 +188,28 @@ class TableWork:
 
         def run(statements: Iterable[str]) -> None:
             for statement in statements:
-                for part in [statement] if locks else stage.in_parts(statement):
+                for part in [statement] if locks else stage.split_by_row_ranges(statement):
                     session.run(part)
 
         if locks or not self._is_compared:
             run(stage.compare(lock))
             if not self.shape.key:
-                self._scan(lock)
+                self._scan_keyless_table(lock)
             run(stage.plan(self.written_children))
         else:
-            session.run(stage.drop_marked())
+            session.run(stage.unplan_skipped_rows_sql())
         self._is_compared = True
         # A skipped row keeps its unique key, which can block another row's undo. Repeat until no
         # more rows are skipped.
-        for _ in range(_ROUNDS_MAX):
-            self.planned = {kind.decode(): n for kind, n in session.ask(stage.count_planned())}
-            marking = list(stage.mark_taken(lock, inserts=INSERT in self.planned))
+        for _ in range(_UNIQUE_KEY_PASSES_MAX):
+            self.planned = {
+                kind.decode(): n for kind, n in session.ask(stage.count_planned_rows_sql())
+            }
+            marking = list(stage.mark_unique_conflicts_sql(lock, inserts=INSERT in self.planned))
             if not marking:
                 break
             run([*stage.store_key_digests(), *marking])
-            if not session.run(stage.drop_marked()):
+            if not session.run(stage.unplan_skipped_rows_sql()):
                 break
         else:
             raise RefusedError(
@@ -215,16 +217,18 @@ class TableWork:
                 "and the first of these is taken"
             )
         self.fired = set(self.planned)
-        self._marked = {mark: count for mark, count, *_ in session.ask(stage.count_marked())}
-        named = session.ask(stage.name_marked(limit)) if self._marked else []
+        self._marked = {
+            mark: count for mark, count, *_ in session.ask(stage.count_skipped_rows_sql())
+        }
+        named = session.ask(stage.label_skipped_rows_sql(limit)) if self._marked else []
         reasons = (
-            _REASONS
+            _SKIP_REASON_TEXTS
             if self.shape.key
-            else _REASONS | {SkipReason.MOVED: _REASONS[SkipReason.CHANGED]}
+            else _SKIP_REASON_TEXTS | {SkipReason.MOVED: _SKIP_REASON_TEXTS[SkipReason.CHANGED]}
         )
-        ((written,),) = session.ask(stage.count_written())
-        written_keys = session.ask(stage.name_written(limit)) if written else []
-        return self._new_report(
+        ((written,),) = session.ask(stage.count_rewritten_rows_sql())
+        written_keys = session.ask(stage.label_rewritten_rows_sql(limit)) if written else []
+        return self._make_table_report(
             written_since=written,
             written_keys=[key for (key,) in written_keys],
             insert=self.planned.get(INSERT, 0),
@@ -235,13 +239,13 @@ class TableWork:
             rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
         )
 
-    def _scan(self, lock: str) -> None:
+    def _scan_keyless_table(self, lock: str) -> None:
         """Compare a table without a key by scanning it.
 
         MySQL can limit the time of a plain SELECT only, so a dry run first tries the scan as a
         plain SELECT.
         """
-        queries = list(self.stage.scans(lock))
+        queries = list(self.stage.keyless_scan_queries(lock))
         if not lock:
             found = [self._session.query_with_time_limit(f"{query} LIMIT 1") for query in queries]
             self.is_unscanned = None in found
@@ -278,22 +282,22 @@ class TableWork:
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, and columns were added since"
             )
-        if self.logged.rows.is_entangled and self._cascades():
+        if self.logged.rows.is_entangled and self._update_triggers_cascade():
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, which a foreign key has passed on"
             )
         if UPDATE in self.planned and self.stage.moves(self.shape.key):
-            self._check_copies()
+            self._check_copying_triggers()
 
-    def _check_copies(self) -> None:
+    def _check_copying_triggers(self) -> None:
         """Refuse the undo if triggers copy the table but do not follow changes of its key.
 
         The triggers of the schema change tool LHM, for example, would leave the row in the copy
         under its wrong key as well.
         """
         table, own = self.shape.table, self.shape.triggers
-        for copy in triggers.copies(table, own, ()):
-            if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old for t in own):
+        for copy in triggers.find_trigger_filled_copies(table, own, ()):
+            if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old_row for t in own):
                 raise RefusedError(
                     f"the triggers that copy {table} to {copy} do not follow changed keys",
                     hint=f"stop that schema change, drop its triggers and {copy}, and repeat the "
@@ -322,16 +326,16 @@ class TableWork:
             return set()
         if mark == SkipReason.NEEDED:
             keys = self.shape.children if DELETE in self.planned else ()
-            queries = map(self.stage.all_with_orphans, keys)
+            queries = map(self.stage.all_referenced_rows_sql, keys)
         else:
-            queries = map(self.stage.all_without_parent, self.shape.parents)
+            queries = map(self.stage.select_all_orphans_sql, self.shape.parents)
         return {number for query in queries for (number,) in self._session.ask(query)}
 
     def read(self, query: str) -> Iterator[tuple[Any, ...]]:
         """Run a query of a dry run over small ranges of rows, and yield its result rows. Short
         statements do not keep a concurrent ALTER TABLE waiting.
         """
-        for part in self.stage.in_parts(query):
+        for part in self.stage.split_by_row_ranges(query):
             yield from self._session.ask(part)
 
     def keep(self, numbers: Collection[int], mark: SkipReason) -> None:
@@ -359,7 +363,7 @@ class TableWork:
                 change = next(each for at, each in changes if at == number)
                 yield {
                     "table": str(self.shape.table),
-                    "reason": _REASONS[mark],
+                    "reason": _SKIP_REASON_TEXTS[mark],
                     "former": values(change.former),
                     "mistaken": values(change.left),
                 }
@@ -382,8 +386,8 @@ class TableWork:
         number.
         """
         for statement in self.stage.mark_written_meanwhile():
-            self._session.run(*self.stage.in_parts(statement))
-        return self._session.run(self.stage.drop_marked())
+            self._session.run(*self.stage.split_by_row_ranges(statement))
+        return self._session.run(self.stage.unplan_skipped_rows_sql())
 
     def apply(self, *, is_disturbed: bool) -> None:
         """Delete, update and then insert rows, an order that frees unique values before they are
@@ -398,11 +402,11 @@ class TableWork:
                     f"the undo would delete more rows of {self.shape.table} than were added"
                 )
         if UPDATE in self.planned:
-            self._update()
+            self._update_restored_rows()
         if INSERT in self.planned:
-            self._insert(is_disturbed=is_disturbed)
+            self._insert_restored_rows(is_disturbed=is_disturbed)
 
-    def correct(self) -> None:
+    def correct_trigger_changes(self) -> None:
         """Correct the rows whose restored values triggers have overwritten, as far as SQL allows.
 
         A session cannot disable triggers, so this method tries several workarounds in order.
@@ -415,21 +419,25 @@ class TableWork:
             return [stage.correct_rows(among)]
 
         def replace(among: Sequence[int]) -> Sequence[str]:
-            return stage.delete_wrong(among), stage.insert_lacking(among)
+            return stage.delete_wrong_rows_sql(among), stage.insert_missing_rows_sql(among)
 
         # Delete and reinsert a row only if no DELETE or INSERT trigger writes other rows, because
         # such a trigger would treat the row as deleted and remove its related rows.
-        may_replace = not (self._may_write(DELETE) or self._may_write(INSERT))
+        may_replace = not (
+            self._trigger_may_write_rows(DELETE) or self._trigger_may_write_rows(INSERT)
+        )
         for way in (update, replace) if may_replace else (update,):
             # A missing row may exist under another key that a trigger assigned, so do not insert it
             # again.
-            if not session.ask(stage.wrong_rows()) or session.ask(f"{stage.lacking()} LIMIT 1"):
+            if not session.ask(stage.select_wrong_row_sql()) or session.ask(
+                f"{stage.lacking()} LIMIT 1"
+            ):
                 return
-            self._permit_triggers(UPDATE)
+            self._check_triggers_accepted(UPDATE)
             session.run(*way(()))
-            for moment, numbers in self._group_by_time(stage.wrong_times()):
+            for moment, numbers in self._group_by_time(stage.select_wrong_times_sql()):
                 if moment:
-                    session.run_at(moment, *way(numbers))
+                    session.run_at_timestamp(moment, *way(numbers))
 
     def _group_by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
         """Group the row numbers that a query returns by their Unix times.
@@ -439,7 +447,7 @@ class TableWork:
         for page in self._session.pages(query):
             groups: dict[Decimal, list[int]] = {}
             for number, moment in page:
-                timestamp = Decimal(moment if 1 <= moment <= _TIME_MAX else 0)
+                timestamp = Decimal(moment if 1 <= moment <= _SET_TIMESTAMP_MAX else 0)
                 groups.setdefault(timestamp, []).append(number)
             yield from groups.items()
 
@@ -450,66 +458,66 @@ class TableWork:
         """
         columns = self.logged.columns
         for at in self.logged.key or range(len(columns)):
-            if columns[at].type in TIMES and any(
-                each.kind == INSERT and each.may_set(columns[at].name)
+            if columns[at].type in DATE_TIME_COLUMN_TYPES and any(
+                each.kind == INSERT and each.may_assign_column(columns[at].name)
                 for each in self.shape.triggers
             ):
                 return at
         return None
 
-    def _may_write(self, kind: str) -> bool:
+    def _trigger_may_write_rows(self, kind: str) -> bool:
         return not self.shape.shows_triggers or any(
             trigger.kind == kind and trigger.may_write for trigger in self.shape.triggers
         )
 
-    def _permit_triggers(self, kind: str) -> None:
+    def _check_triggers_accepted(self, kind: str) -> None:
         if kind not in self.fired:
             self.fired.add(kind)
             self._permit()
 
-    def _insert(self, *, is_disturbed: bool) -> None:
+    def _insert_restored_rows(self, *, is_disturbed: bool) -> None:
         session, stage = self._session, self.stage
         has_key = bool(self.shape.key)
-        if is_disturbed and not has_key and not self._may_write(DELETE):
-            session.run(stage.delete_wanted())
+        if is_disturbed and not has_key and not self._trigger_may_write_rows(DELETE):
+            session.run(stage.delete_trigger_duplicates_sql())
 
         def insert(among: Sequence[int]) -> str:
             if is_disturbed and has_key:
-                return stage.insert_lacking(among)
+                return stage.insert_missing_rows_sql(among)
             return stage.insert_rows(INSERT, among)
 
         if (stamped := self._trigger_set_time_column()) is not None:
-            for moment, numbers in self._group_by_time(stage.inserted_times(stamped)):
-                session.run_at(moment, insert(numbers))
+            for moment, numbers in self._group_by_time(stage.select_insert_times_sql(stamped)):
+                session.run_at_timestamp(moment, insert(numbers))
             return
         try:
             session.run(insert(()))
         except ServerError as error:
             has_trigger = any(trigger.kind == INSERT for trigger in self.shape.triggers)
-            if not (error.code in DUPLICATE and has_key and has_trigger):
+            if not (error.code in DUPLICATE_KEY_ERROR_CODES and has_key and has_trigger):
                 raise
             # A trigger may give all rows the same value in a unique key, so insert and correct the
             # rows one by one.
-            self._permit_triggers(UPDATE)
+            self._check_triggers_accepted(UPDATE)
             for page in session.pages(stage.lacking()):
                 for row in page:
-                    session.run(stage.insert_lacking(row), stage.correct_rows(row))
+                    session.run(stage.insert_missing_rows_sql(row), stage.correct_rows(row))
 
-    def _cascades(self) -> bool:
+    def _update_triggers_cascade(self) -> bool:
         return bool(
             keys_cascading_update(self.shape, self.logged.use.cascading, self.logged.updated)
         )
 
-    def _update(self) -> None:
+    def _update_restored_rows(self) -> None:
         session, stage = self._session, self.stage
-        if self._cascades():
+        if self._update_triggers_cascade():
             checks = "SET foreign_key_checks = "
             session.run(f"{checks}1", stage.update_rows(), f"{checks}0")
             return
         try:
             session.run(stage.update_rows())
         except ServerError as error:
-            if error.code not in DUPLICATE or any(
+            if error.code not in DUPLICATE_KEY_ERROR_CODES or any(
                 trigger.may_write for trigger in self.shape.triggers
             ):
                 raise
@@ -526,28 +534,32 @@ class TableWork:
         stage, shape = self.stage, self.shape
         names = ", ".join(trigger.name for trigger in shape.triggers)
         cause = f"; see trigger {names}" if names else ""
-        checks = [(stage.wrong_rows(), f"would not have its former values{cause}")]
+        checks = [(stage.select_wrong_row_sql(), f"would not have its former values{cause}")]
         if is_disturbed and DELETE in self.planned:
-            checks.append((stage.unremoved_rows(), "would be put there again by a trigger"))
+            checks.append(
+                (stage.select_undeleted_row_sql(), "would be put there again by a trigger")
+            )
         elif self.computes_local_times and DELETE in self.planned:
-            checks.append((stage.unremoved_rows(), "would not be removed"))
-        self.verify_copies()
+            checks.append((stage.select_undeleted_row_sql(), "would not be removed"))
+        self.verify_copied_values()
         checks += [
-            (stage.without_parent(key), f"would refer to a row that is gone: {key}")
+            (stage.select_first_orphan_sql(key), f"would refer to a row that is gone: {key}")
             for key in shape.parents
         ]
         checks += [
-            (stage.with_orphans(key), f"is referred to by rows that stay: {key}")
+            (stage.first_referenced_row_sql(key), f"is referred to by rows that stay: {key}")
             for key in shape.children
             if DELETE in self.planned or stage.moves(key.referenced)
         ]
-        self._refuse_any(checks)
+        self._refuse_if_any_row_found(checks)
 
-    def verify_copies(self) -> None:
+    def verify_copied_values(self) -> None:
         what = "has a value that SQL cannot assign"
-        self._refuse_any((query, what) for query in self.stage.wrong_copies())
+        self._refuse_if_any_row_found(
+            (query, what) for query in self.stage.miscopied_value_queries()
+        )
 
-    def _refuse_any(self, checks: Iterable[tuple[str, str]]) -> None:
+    def _refuse_if_any_row_found(self, checks: Iterable[tuple[str, str]]) -> None:
         for query, what in checks:
             if wrong := self._session.ask(query):
                 raise RefusedError(f"a row of {self.shape.table} ({wrong[0][0]}) {what}")

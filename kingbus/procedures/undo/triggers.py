@@ -23,11 +23,11 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
-_OPPOSITE: Final = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}
-_OVERWRITES: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
+_OPPOSITE_CHANGE_KINDS: Final = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}
+_UPSERT_STATEMENT_PATTERN: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
 
 
-def writers_first(shapes: Sequence[TableStructure]) -> list[TableStructure]:
+def sort_tables_by_trigger_writes(shapes: Sequence[TableStructure]) -> list[TableStructure]:
     """Sort each table before the tables that its triggers write, unless the triggers form a cycle.
 
     A row that a trigger has inserted can be corrected afterwards, whereas a row that exists already
@@ -36,14 +36,16 @@ def writers_first(shapes: Sequence[TableStructure]) -> list[TableStructure]:
 
     def writers(shape: TableStructure) -> int:
         found = {shape.table}
-        while more := {each.table for each in shapes if _may_write(each, found)} - found:
+        while (
+            more := {each.table for each in shapes if _triggers_may_write_to(each, found)} - found
+        ):
             found |= more
         return len(found)
 
     return sorted(shapes, key=lambda s: (not any(t.may_write for t in s.triggers), writers(s)))
 
 
-def ledger_tables(
+def find_ledger_tables(
     shapes: Sequence[TableStructure], uses: Mapping[Table, TableChanges]
 ) -> set[Table]:
     """Return the ledger tables, to which triggers add one row for a change and another for its
@@ -58,15 +60,19 @@ def ledger_tables(
             (shape.table, each.kind)
             for shape in shapes
             for each in shape.triggers
-            if each.adds_to(table) and not _OVERWRITES.search(each.body)
+            if each.inserts_into_table(table) and not _UPSERT_STATEMENT_PATTERN.search(each.body)
         }
-        opposites = {(at, _OPPOSITE[kind]) for at, kind in adding if kind in uses[at].kinds}
+        opposites = {
+            (at, _OPPOSITE_CHANGE_KINDS[kind]) for at, kind in adding if kind in uses[at].kinds
+        }
         return uses[table].kinds == {INSERT} and bool(opposites) and opposites <= adding
 
     return set(filter(is_journal, (shape.table for shape in shapes)))
 
 
-def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[Table]:
+def find_trigger_filled_copies(
+    table: Table, own: Sequence[Trigger], known: Iterable[Table]
+) -> set[Table]:
     """Return the tables into which the triggers of `table` copy its changes row by row.
 
     If the tables of a trigger body cannot all be determined, the body is searched for the `known`
@@ -79,15 +85,15 @@ def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[
             for kind in (INSERT, UPDATE, DELETE)
         )
         appends = any(
-            each.adds_to(other)
-            and not (each.removes_from(other) or each.updates(other))
-            and not _OVERWRITES.search(each.body)
+            each.inserts_into_table(other)
+            and not (each.deletes_from_table(other) or each.updates(other))
+            and not _UPSERT_STATEMENT_PATTERN.search(each.body)
             for each in updating
         )
         return (
-            any(each.adds_to(other) for each in inserting)
+            any(each.inserts_into_table(other) for each in inserting)
             and bool(updating and not appends)
-            and not any(each.adds_to(other) or each.updates(other) for each in deleting)
+            and not any(each.inserts_into_table(other) or each.updates(other) for each in deleting)
         )
 
     return {
@@ -95,7 +101,7 @@ def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[
         for each in own
         if each.kind == DELETE
         for other in tables_used(each.body, table.schema) or known
-        if other != table and each.removes_from(other) and is_copy(other)
+        if other != table and each.deletes_from_table(other) and is_copy(other)
     }
 
 
@@ -108,9 +114,12 @@ def keys_triggers_may_break(
     return [
         key
         for key in keys
-        if any(each.removes_from(key.parent) or each.adds_to(key.child) for each in fired)
+        if any(
+            each.deletes_from_table(key.parent) or each.inserts_into_table(key.child)
+            for each in fired
+        )
     ]
 
 
-def _may_write(shape: TableStructure, tables: set[Table]) -> bool:
+def _triggers_may_write_to(shape: TableStructure, tables: set[Table]) -> bool:
     return any(trigger.may_write_to(table) for trigger in shape.triggers for table in tables)

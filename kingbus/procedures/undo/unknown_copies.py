@@ -10,22 +10,28 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.comparison import is_same
+from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.shapes import Ask, Catalogue, TableStructure, in_sql, quoted
+from kingbus.procedures.mistakes.shapes import (
+    Catalogue,
+    QueryFunction,
+    TableStructure,
+    quote_table_name,
+    quoted,
+)
 from kingbus.procedures.undo.plans import Plan
-from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import INSERT, Table
 
-_SHARED_MIN: Final = 0.8
+_SHARED_COLUMN_RATIO_MIN: Final = 0.8
 """The fraction of the narrower table's columns that two tables must have in common before one is
 suspected to be a copy of the other.
 """
 
 
-def find_originals(
-    mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue, ask: Ask
+def find_original_tables(
+    mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue, ask: QueryFunction
 ) -> dict[Table, list[TableStructure]]:
     """Find, for each table that some of the transactions to undo fill on their own, the similar
     tables from which its rows may have been copied.
@@ -41,7 +47,7 @@ def find_originals(
             if not name.meets(table) and timeline.tables.name_at(table, point, point):
                 # Refuse the undo, because the copy has since been renamed to replace the original
                 # table.
-                raise _refusal(name, table)
+                raise _make_table_copy_error(name, table)
     columns: dict[Table, set[str]] = defaultdict(set)
     for schema, each, column in ask(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns"
@@ -53,7 +59,7 @@ def find_originals(
     def may_be_original(other: Table, copy: TableStructure) -> bool:
         own, theirs = columns.get(copy.table, set()), columns[other]
         return (
-            len(own & theirs) >= max(2, _SHARED_MIN * min(len(own), len(theirs)))
+            len(own & theirs) >= max(2, _SHARED_COLUMN_RATIO_MIN * min(len(own), len(theirs)))
             and other != copy.table
             and timeline.former(other, timeline.start) == other
             and not is_shadow_name(other, copy.table)
@@ -62,13 +68,15 @@ def find_originals(
         )
 
     return {
-        shape.table: [catalogue.read_any_table(it) for it in columns if may_be_original(it, shape)]
+        shape.table: [
+            catalogue.read_table_structure(it) for it in columns if may_be_original(it, shape)
+        ]
         for shape in shapes
         if shape.table in filled
     }
 
 
-def check_copies(plan: Plan) -> None:
+def check_no_table_copy_undone(plan: Plan) -> None:
     """Raise KingbusError if the undo would delete rows from a copy of a table, such as that of an
     online schema change, while the rows stay in the original table.
 
@@ -81,9 +89,11 @@ def check_copies(plan: Plan) -> None:
             other = works.get(shape.table)
             # Count in both directions, because rows that the undo removes from both tables are
             # harmless.
-            count = _count_shared(copy, shape, other)
-            if count and (other is None or count > _count_shared(other, copy.shape, copy)):
-                raise _refusal(table, shape.table)
+            count = _count_rows_in_both_tables(copy, shape, other)
+            if count and (
+                other is None or count > _count_rows_in_both_tables(other, copy.shape, copy)
+            ):
+                raise _make_table_copy_error(table, shape.table)
 
 
 def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
@@ -104,7 +114,9 @@ def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
             yield table
 
 
-def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | None) -> int:
+def _count_rows_in_both_tables(
+    work: TableUndo, shape: TableStructure, other: TableUndo | None
+) -> int:
     """Count how many of the rows that the undo deletes from one table also exist in a similar
     table, whose definition is `shape`.
 
@@ -119,7 +131,7 @@ def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | Non
         name = column.name.lower()
         if name not in places or column.is_hidden:
             continue
-        theirs, (value,) = f"r.{quoted(name)}", work.stage.named_columns("l", [name])
+        theirs, (value,) = f"r.{quoted(name)}", work.stage.qualify_column_names("l", [name])
         if name in shape.key:
             if column.charset != "binary":
                 value = f"CONVERT({value} USING {column.charset}) COLLATE {column.collation}"
@@ -129,8 +141,15 @@ def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | Non
                 # Do not compare a column that the mistake updated, because the update may not have
                 # reached the copy yet.
                 continue
-            conditions.append(is_same(work.logged.columns[places[name]], theirs, value))
-    query, count = work.stage.count_removed_in(in_sql(shape.table), " AND ".join(conditions)), 0
+            conditions.append(
+                values_identical_sql(work.logged.columns[places[name]], theirs, value)
+            )
+    query, count = (
+        work.stage.count_deleted_rows_in_sql(
+            quote_table_name(shape.table), " AND ".join(conditions)
+        ),
+        0,
+    )
     for removed, shared in work.read(query):
         count += int(shared)
         if removed and other is None:
@@ -138,7 +157,7 @@ def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | Non
     return count
 
 
-def _refusal(copy: Table, table: Table) -> KingbusError:
+def _make_table_copy_error(copy: Table, table: Table) -> KingbusError:
     return KingbusError(
         f"some of these transactions seem to copy {table} to {copy}, as an online schema change "
         "does, and the copy would lose those rows",

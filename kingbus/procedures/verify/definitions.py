@@ -9,16 +9,18 @@ from typing import Any, Final
 from kingbus.servers.dialect import quoted
 from kingbus.servers.server import Server
 from kingbus.statements.statement import Table
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
-_TABLES: Final = (
+_LIST_TABLES_SQL: Final = (
     "SELECT table_schema, table_name, table_rows, create_time FROM information_schema.tables"
     " WHERE table_type NOT IN ('VIEW', 'SYSTEM VIEW', 'TEMPORARY') AND CAST(table_schema AS BINARY)"
     " NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
 )
-_TABLE_IDS: Final = "SELECT name AS name, table_id AS id FROM information_schema.innodb{}_tables"
-_LIST_SECONDS_MAX: Final = 300.0
-_DISPLAY_ONLY: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*.*\*/")
+_INNODB_TABLE_IDS_SQL: Final = (
+    "SELECT name AS name, table_id AS id FROM information_schema.innodb{}_tables"
+)
+_LIST_TABLES_SECONDS_MAX: Final = 300.0
+_DISPLAY_ATTRIBUTE_PATTERN: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*.*\*/")
 """The parts of a column's type that change no value, and that versions print differently."""
 
 
@@ -45,7 +47,9 @@ class Column:
         return cls(
             name=row["COLUMN_NAME"],
             kind=kind,
-            full_type=declared if kind in {"enum", "set"} else _DISPLAY_ONLY.sub("", declared),
+            full_type=declared
+            if kind in {"enum", "set"}
+            else _DISPLAY_ATTRIBUTE_PATTERN.sub("", declared),
             is_nullable=row["IS_NULLABLE"] == "YES",
             collation=(row["COLLATION_NAME"] or "").replace("utf8_", "utf8mb3_"),
             is_zerofill=declared.endswith(" zerofill"),
@@ -112,7 +116,7 @@ class Definition:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class ListedTable:
     """A table in the list of a server's tables. `rows` is the server's estimate."""
 
     rows: int = field(default=0, compare=False)
@@ -120,16 +124,25 @@ class Listing:
     """A value that changes if RENAME TABLE gives the name to another table."""
 
 
-def list_tables(server: Server) -> dict[Table, Listing]:
+def list_tables(server: Server) -> dict[Table, ListedTable]:
     """List the server's tables, without views and system schemas."""
     # Use both values: the creation time has only whole seconds, and InnoDB's table IDs require the
     # PROCESS privilege.
-    known = server.first_allowed(_TABLE_IDS.format(""), _TABLE_IDS.format("_sys")) or []
+    known = (
+        server.run_first_accepted_statement(
+            _INNODB_TABLE_IDS_SQL.format(""), _INNODB_TABLE_IDS_SQL.format("_sys")
+        )
+        or []
+    )
     ids = {row["name"]: row["id"] for row in known}
     found = {}
-    for schema, name, rows, created in server.rows(_TABLES, seconds=_LIST_SECONDS_MAX):
-        table = Table(_text(schema), _text(name))
-        found[table] = Listing(int(rows or 0), (created, ids.get(f"{table.schema}/{table.name}")))
+    for schema, name, rows, created in server.rows(
+        _LIST_TABLES_SQL, seconds=_LIST_TABLES_SECONDS_MAX
+    ):
+        table = Table(_decode_if_bytes(schema), _decode_if_bytes(name))
+        found[table] = ListedTable(
+            int(rows or 0), (created, ids.get(f"{table.schema}/{table.name}"))
+        )
     return found
 
 
@@ -141,17 +154,24 @@ def read_definition(server: Server, table: Table) -> Definition | None:
             f"SELECT {columns} FROM information_schema.{view}"  # noqa: S608
             f" WHERE table_schema = {quoted(table.schema)} AND table_name = {quoted(table.name)}"
         )
-        return [{name.upper(): _text(value) for name, value in row.items()} for row in rows]
+        return [
+            {name.upper(): _decode_if_bytes(value) for name, value in row.items()} for row in rows
+        ]
 
     found = ask("tables", "table_type, engine")
     if not found or found[0]["TABLE_TYPE"] == "VIEW":
         return None
     # Read the indexes with SHOW INDEX, because, unlike `information_schema`, that statement fails
     # for a locked or damaged table and says why.
-    keys = server.ask(f"SHOW INDEX FROM {sql_name(table.schema)}.{sql_name(table.name)}")
+    keys = server.ask(
+        f"SHOW INDEX FROM {quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
+    )
     rows = sorted(ask("columns"), key=lambda row: row["ORDINAL_POSITION"])
     period = [row for row in rows if row.get("GENERATION_EXPRESSION") == "ROW START"]
-    indexes = (_index(list(parts)) for _, parts in groupby(keys, lambda row: row["Key_name"]))
+    indexes = (
+        _parse_show_index_rows(list(parts))
+        for _, parts in groupby(keys, lambda row: row["Key_name"])
+    )
     return Definition(
         table=table,
         engine=(found[0]["ENGINE"] or "").upper(),
@@ -163,7 +183,7 @@ def read_definition(server: Server, table: Table) -> Definition | None:
     )
 
 
-def _index(parts: list[dict[str, Any]]) -> Index | None:
+def _parse_show_index_rows(parts: list[dict[str, Any]]) -> Index | None:
     """Build an Index from the rows that SHOW INDEX returns for one index. Return None for an
     invisible, non-BTREE or functional index, which cannot be used to read the table in key order.
     """
@@ -180,6 +200,6 @@ def _index(parts: list[dict[str, Any]]) -> Index | None:
     )
 
 
-def _text(value: Any) -> Any:
+def _decode_if_bytes(value: Any) -> Any:
     """Decode a value that some versions of MySQL 8 send as bytes."""
     return value.decode(errors="replace") if isinstance(value, bytes) else value

@@ -10,20 +10,20 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeAlias, TypeVar
 
-SAMPLES_FOR_DIFFERENCE: Final = 24
+SAMPLES_TO_PROVE_DIFFERENCE: Final = 24
 """The number of repeated reads of both servers after which a value that never matched counts as
 different. A value that merely goes back and forth is unlikely to differ this often at random
 moments.
 """
 _WEIGHT_OF_QUIET_SAMPLE: Final = 8
-_REMEMBERED_MAX: Final = 500
+_REMEMBERED_VALUES_MAX: Final = 500
 
 _K = TypeVar("_K", bound=Hashable)
 Rows: TypeAlias = Mapping[_K, Sequence[Hashable]]
 """The values of each row that a server has returned, by the row's key."""
 
 
-def weight(*, is_quiet: bool) -> int:
+def sample_weight(*, is_quiet: bool) -> int:
     """Return how much one read of both servers counts towards proving a difference. The read counts
     more if the source committed nothing meanwhile (`is_quiet`).
     """
@@ -31,7 +31,7 @@ def weight(*, is_quiet: bool) -> int:
 
 
 @dataclass(slots=True)
-class _Cell:
+class _ColumnValueHistory:
     """The values that one column of one row has had at the two servers."""
 
     seen: tuple[set[Hashable], set[Hashable]] = field(default_factory=lambda: (set(), set()))
@@ -43,16 +43,16 @@ class _Cell:
 
     def remember(self, values: tuple[Hashable, Hashable]) -> None:
         for seen, value in zip(self.seen, values, strict=True):
-            if len(seen) >= _REMEMBERED_MAX:
+            if len(seen) >= _REMEMBERED_VALUES_MAX:
                 seen.pop()
             seen.add(value)
 
     @property
-    def has_matched(self) -> bool:
+    def has_shown_equal_values(self) -> bool:
         return not self.seen[0].isdisjoint(self.seen[1])
 
     @property
-    def looks_wrong(self) -> bool:
+    def differs_despite_lag(self) -> bool:
         """Whether the two servers have never shown the same value in this column of this row, and
         replication lag cannot be the cause.
 
@@ -61,7 +61,9 @@ class _Cell:
         other busy rows.
         """
         is_constant = min(map(len, self.seen)) == 1
-        return not self.has_matched and (is_constant or self.mismatches >= SAMPLES_FOR_DIFFERENCE)
+        return not self.has_shown_equal_values and (
+            is_constant or self.mismatches >= SAMPLES_TO_PROVE_DIFFERENCE
+        )
 
 
 class Evidence(Generic[_K]):
@@ -79,7 +81,7 @@ class Evidence(Generic[_K]):
     def __init__(self, keys: Iterable[_K], width: int, *, logs_rows: bool) -> None:
         self._logs_rows = logs_rows
         self._weight = 0
-        self.undecided = {key: {at: _Cell() for at in range(width)} for key in keys}
+        self.undecided = {key: {at: _ColumnValueHistory() for at in range(width)} for key in keys}
         self.different: dict[_K, list[int]] = {}
         """The indexes of the differing columns of each row that is known to differ."""
         self.absent_at: dict[_K, int] = {}
@@ -89,37 +91,39 @@ class Evidence(Generic[_K]):
 
     def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
         """Record rows that were read from both servers after both had caught up."""
-        self._weight += weight(is_quiet=is_quiet)
+        self._weight += sample_weight(is_quiet=is_quiet)
         self.add_unsynchronized_read(rows)
         for key, cells in list(self.undecided.items()):
             for at, cell in list(cells.items()):
-                values = _values(rows, key, at)
+                values = _values_at_both_servers(rows, key, at)
                 if is_quiet or values == cell.last:
                     if values[0] == values[1]:
                         del cells[at]
                     else:
-                        cell.mismatches += weight(is_quiet=is_quiet)
+                        cell.mismatches += sample_weight(is_quiet=is_quiet)
                 cell.last = values
-            wrong = [at for at, cell in cells.items() if cell.looks_wrong]
-            if not cells or (wrong and self._weight >= SAMPLES_FOR_DIFFERENCE):
-                self._decide(rows, key, wrong)
+            wrong = [at for at, cell in cells.items() if cell.differs_despite_lag]
+            if not cells or (wrong and self._weight >= SAMPLES_TO_PROVE_DIFFERENCE):
+                self._record_row_verdict(rows, key, wrong)
 
     def add_unsynchronized_read(self, rows: Sequence[Rows[_K]]) -> None:
         """Record values that were read without waiting for either server to catch up."""
         for key, cells in self.undecided.items():
             for at, cell in list(cells.items()):
-                cell.remember(_values(rows, key, at))
-                if self._logs_rows and cell.has_matched:
+                cell.remember(_values_at_both_servers(rows, key, at))
+                if self._logs_rows and cell.has_shown_equal_values:
                     del cells[at]
 
-    def add_proof(self, rows: Sequence[Rows[_K]], key: _K) -> None:
+    def add_locked_read(self, rows: Sequence[Rows[_K]], key: _K) -> None:
         """Decide whether a row differs, from a read during which the row was locked at the
         source.
         """
-        pairs = {at: _values(rows, key, at) for at in self.undecided[key]}
-        self._decide(rows, key, [at for at, (own, other) in pairs.items() if own != other])
+        pairs = {at: _values_at_both_servers(rows, key, at) for at in self.undecided[key]}
+        self._record_row_verdict(
+            rows, key, [at for at, (own, other) in pairs.items() if own != other]
+        )
 
-    def _decide(self, rows: Sequence[Rows[_K]], key: _K, wrong: list[int]) -> None:
+    def _record_row_verdict(self, rows: Sequence[Rows[_K]], key: _K, wrong: list[int]) -> None:
         del self.undecided[key]
         if wrong:
             self.different[key] = wrong
@@ -127,6 +131,8 @@ class Evidence(Generic[_K]):
                 self.absent_at[key] = int(key in rows[0])
 
 
-def _values(rows: Sequence[Rows[_K]], key: _K, at: int) -> tuple[Hashable, Hashable]:
+def _values_at_both_servers(
+    rows: Sequence[Rows[_K]], key: _K, at: int
+) -> tuple[Hashable, Hashable]:
     own, other = (each[key][at] if key in each else None for each in rows)
     return own, other

@@ -13,54 +13,54 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update
 from kingbus.servers.errors import ServerError
-from kingbus.servers.locks import blocks_applier
+from kingbus.servers.locks import is_applier_waiting_for_lock
 from kingbus.servers.server import Server
 
-STALL_SECONDS_MAX: Final = 60.0
+REPLICA_STALL_SECONDS_MAX: Final = 60.0
 """How long a replica that is behind may apply nothing, unless it works on a long transaction."""
 CATCH_UP_SECONDS_MAX: Final = 3600.0
-DELAY_SECONDS_MAX: Final = 5
-LOCK_SECONDS_MAX: Final = 0.3
+REPLICA_DELAY_SECONDS_MAX: Final = 5
+ROW_LOCK_SECONDS_MAX: Final = 0.3
 STATEMENT_SECONDS_MAX: Final = 3600.0
-_STOPPED_SECONDS_MAX: Final = 3.0
+_REPLICA_STOPPED_SECONDS_MAX: Final = 3.0
 _SHORT_LAG_SECONDS: Final = 0.05
-_WORK_SECONDS: Final = 1.0
+_CATCH_UP_INTERVAL_SECONDS: Final = 1.0
 """The number of seconds for which table rows are compared without a pause before a lagging replica
 is given time to catch up.
 """
-_WATCH_SECONDS: Final = 0.2
-_UNWATCHED_SECONDS_MAX: Final = 0.7
+_BLOCKING_CHECK_SECONDS: Final = 0.2
+_UNMONITORED_QUERY_SECONDS_MAX: Final = 0.7
 """The number of seconds that a checksum query may run if the user lacks the PROCESS privilege, and
 so cannot see whether the query blocks another session.
 """
-_SESSION: Final = (
+_SESSION_SETTINGS_SQL: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
     # Disable MySQL 8's cache of table statistics, because reading information_schema would
     # otherwise write to that cache.
     " /*!80003 , information_schema_stats_expiry = 0 */"
 )
-_LOCKING_SESSION: Final = (
+_LOCKING_SESSION_SQL: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 1,"
     " innodb_lock_wait_timeout = 1, wait_timeout = 1"
 )
 """The settings of the session that locks rows. Its `wait_timeout` makes the source release the lock
 even if the command is suspended.
 """
-_WAITING: Final = (
+_WAITING_SESSIONS_SQL: Final = (
     "SELECT id FROM information_schema.processlist WHERE time <= %s AND id <> %s AND state IN"
     " ('Waiting for table metadata lock', 'Waiting for table level lock',"
     " 'Waiting for table flush')"
 )
 
 _T = TypeVar("_T")
-Result: TypeAlias = list[tuple[Any, ...]]
+QueryResultRows: TypeAlias = list[tuple[Any, ...]]
 
 
 class LagError(KingbusError):
     """A server does not catch up with the source, so nothing more can be compared."""
 
 
-class Pair:
+class ServerPair:
     """The two servers whose data is compared: the verified server and the reference server, in this
     order. All methods block.
 
@@ -75,8 +75,12 @@ class Pair:
         self.servers = servers
         self.source = source
         self.is_mariadb = servers[0].dialect().is_mariadb
-        self.logs_rows = source is not None and _variable(source, "binlog_format") == "ROW"
-        self.packet_bytes = min(int(_variable(each, "max_allowed_packet")) for each in servers)
+        self.logs_rows = (
+            source is not None and _read_global_variable(source, "binlog_format") == "ROW"
+        )
+        self.packet_bytes = min(
+            int(_read_global_variable(each, "max_allowed_packet")) for each in servers
+        )
         self.sees_sessions = all(each.grants().allow("PROCESS") for each in servers)
         self.lag_seconds = 0.0
         """The number of seconds that the two servers last needed to catch up with the source."""
@@ -84,32 +88,34 @@ class Pair:
         self._watchers = [each.twin() for each in servers]
         self._threads = ThreadPoolExecutor(len(servers))
         for server in servers:
-            server.ask(_SESSION)
+            server.ask(_SESSION_SETTINGS_SQL)
 
     def close(self) -> None:
         self._threads.shutdown()
         for watcher in self._watchers:
             watcher.close()
 
-    def run(self, queries: Sequence[str]) -> list[Result]:
+    def run(self, queries: Sequence[str]) -> list[QueryResultRows]:
         """Run one query on each server at the same time, skipping any empty query.
 
         A slow query is cancelled if another session keeps waiting for a table, so that it blocks
         neither an ALTER TABLE nor the writes behind it. The cancellation raises ServerRefusedError.
         """
 
-        def read(server: Server, query: str) -> Result:
+        def read(server: Server, query: str) -> QueryResultRows:
             return server.rows(query, seconds=STATEMENT_SECONDS_MAX) if query else []
 
         begun = time.monotonic()
         reads = [self._threads.submit(read, *it) for it in zip(self.servers, queries, strict=True)]
         try:
-            pause, waiting = _WATCH_SECONDS, [set[int]() for _ in reads]
+            pause, waiting = _BLOCKING_CHECK_SECONDS, [set[int]() for _ in reads]
             while running := wait(reads, pause).not_done:
-                pause, seconds = _WATCH_SECONDS / 2, time.monotonic() - begun
+                pause, seconds = _BLOCKING_CHECK_SECONDS / 2, time.monotonic() - begun
                 for at in map(reads.index, running):
-                    before, waiting[at] = waiting[at], self._waiting_sessions(at, seconds)
-                    is_unwatched = not self.sees_sessions and seconds > _UNWATCHED_SECONDS_MAX
+                    before, waiting[at] = waiting[at], self._find_blocked_sessions(at, seconds)
+                    is_unwatched = (
+                        not self.sees_sessions and seconds > _UNMONITORED_QUERY_SECONDS_MAX
+                    )
                     if is_unwatched or before & waiting[at]:
                         self._watchers[at].ask(f"KILL QUERY {self._ids[at]}")
         except BaseException:
@@ -130,33 +136,33 @@ class Pair:
         """
         position = self.catch_up(meanwhile)
         found = read()
-        return found, self._position() == position
+        return found, self._read_source_gtids() == position
 
-    def first_sample(self, read: Callable[[], _T]) -> tuple[_T, bool]:
+    def read_with_occasional_catch_up(self, read: Callable[[], _T]) -> tuple[_T, bool]:
         """Read both servers like `sample`, but wait for a lagging replica only about once a second,
         which is faster.
 
         The result can prove that rows are equal, but not that they differ.
         """
-        is_due = time.monotonic() > self._caught_up_at + _WORK_SECONDS
+        is_due = time.monotonic() > self._caught_up_at + _CATCH_UP_INTERVAL_SECONDS
         if is_due or not self.logs_rows or self.lag_seconds < _SHORT_LAG_SECONDS:
             return self.sample(read)
         return read(), False
 
     def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
         """Wait until both servers have applied the source's present position, and return it."""
-        begun, position = time.monotonic(), self._position()
+        begun, position = time.monotonic(), self._read_source_gtids()
         for server in self.servers:
             advanced_at = checked_at = time.monotonic()
             before = None
-            while not self._covers(applied := self._applied(server), position):
+            while not self._contains_gtid_position(applied := self._applied(server), position):
                 now = time.monotonic()
                 if applied != before:
                     advanced_at, before = now, applied
                 if now - checked_at > 1:
                     checked_at = now
                     self._bar(description=f"waiting for {server.address} to catch up")
-                    _check_progress(server, stalled=now - advanced_at, waited=now - begun)
+                    _check_replica_progress(server, stalled=now - advanced_at, waited=now - begun)
                 if meanwhile is not None:
                     meanwhile()
                 time.sleep(min(0.001 + (now - begun) / 20, 0.005 if meanwhile else 0.1))
@@ -164,26 +170,30 @@ class Pair:
         self.lag_seconds = self._caught_up_at - begun
         return position
 
-    def read_locked(self, locking: Sequence[str], queries: Sequence[str]) -> list[Result] | None:
+    def read_locked(
+        self, locking: Sequence[str], queries: Sequence[str]
+    ) -> list[QueryResultRows] | None:
         """Lock rows at the source, let both servers catch up, and run a query at each.
 
         The last statement of `locking` is the source's form of that query.
         Nobody can change the rows meanwhile, so they are read at a common position. Returns None
         if the lock is not granted, or if a server needs longer than the lock may be held.
         """
-        if self.source is None or self.lag_seconds > LOCK_SECONDS_MAX / 2:
+        if self.source is None or self.lag_seconds > ROW_LOCK_SECONDS_MAX / 2:
             return None
         holder, begun = self.source.twin(), time.monotonic()
-        timer = threading.Timer(LOCK_SECONDS_MAX, holder.interrupt)
+        timer = threading.Timer(ROW_LOCK_SECONDS_MAX, holder.interrupt)
         try:
             try:
-                holder.perform([_LOCKING_SESSION, *locking[:-1]])
+                holder.perform([_LOCKING_SESSION_SQL, *locking[:-1]])
                 held = holder.rows(locking[-1])
             except ServerError:
                 return None
             timer.start()
-            position = self._position()
-            while not all(self._covers(self._applied(it), position) for it in self.servers):
+            position = self._read_source_gtids()
+            while not all(
+                self._contains_gtid_position(self._applied(it), position) for it in self.servers
+            ):
                 if not timer.is_alive():
                     return None
                 time.sleep(0.001)
@@ -201,21 +211,21 @@ class Pair:
             holder.close()
             # Pause for as long as the rows were locked, so that the application's writers get as
             # much time as they were blocked.
-            time.sleep(min(time.monotonic() - begun, LOCK_SECONDS_MAX))
+            time.sleep(min(time.monotonic() - begun, ROW_LOCK_SECONDS_MAX))
 
     def has_unconfirmed_commit(self) -> bool:
         """Return whether replicas may show a commit that a MariaDB source does not show yet."""
         semi_sync = self.source.semi_sync() if self.source and self.is_mariadb else None
         return bool(semi_sync and semi_sync.waiting)
 
-    def _waiting_sessions(self, at: int, seconds: float) -> set[int]:
+    def _find_blocked_sessions(self, at: int, seconds: float) -> set[int]:
         """Find the sessions on server `at` that began to wait for a table within the last
         `seconds`.
         """
-        rows = self._watchers[at].rows(_WAITING, (int(seconds) + 1, self._ids[at]))
+        rows = self._watchers[at].rows(_WAITING_SESSIONS_SQL, (int(seconds) + 1, self._ids[at]))
         return {session for (session,) in rows}
 
-    def _position(self) -> GtidSet:
+    def _read_source_gtids(self) -> GtidSet:
         """Read a GTID set that includes every transaction whose changes either of the two compared
         servers can show now.
         """
@@ -224,38 +234,45 @@ class Pair:
         if self.is_mariadb:
             return self._applied(self.source)
         # MySQL shows a transaction's rows a moment before it moves the GTID from owned to executed.
-        owned = GtidSet.parse(re.sub(r"#\d+", "", _variable(self.source, "gtid_owned")))
+        owned = GtidSet.parse(re.sub(r"#\d+", "", _read_global_variable(self.source, "gtid_owned")))
         return owned.union(self._applied(self.source))
 
     def _applied(self, server: Server) -> GtidSet:
         of_mariadb = "gtid_binlog_pos" if server is self.source else "gtid_slave_pos"
-        return GtidSet.parse(_variable(server, of_mariadb if self.is_mariadb else "gtid_executed"))
+        return GtidSet.parse(
+            _read_global_variable(server, of_mariadb if self.is_mariadb else "gtid_executed")
+        )
 
-    def _covers(self, applied: GtidSet, position: GtidSet) -> bool:
+    def _contains_gtid_position(self, applied: GtidSet, position: GtidSet) -> bool:
         if self.is_mariadb:
             return Position.of(applied).covers(Position.of(position))
         return applied.contains(position)
 
 
-def _variable(server: Server, name: str) -> str:
+def _read_global_variable(server: Server, name: str) -> str:
     return str(server.rows(f"SELECT @@GLOBAL.{name}")[0][0] or "")
 
 
-def _check_progress(server: Server, *, stalled: float, waited: float) -> None:
+def _check_replica_progress(server: Server, *, stalled: float, waited: float) -> None:
     """Raise LagError if there is no point in waiting longer for a server that is behind."""
     channels = server.replica_status()
     running = [each for each in channels if each.applies and each.receives != "No"]
     errors = [error for each in channels if (error := each.apply_error or each.receive_error)]
-    if channels and len(running) < len(channels) and errors and stalled > _STOPPED_SECONDS_MAX:
-        why = f"its replication has stopped: {errors[0]}"
-    elif channels and not running and stalled > _STOPPED_SECONDS_MAX:
-        why = "its replication is stopped"
-    elif running and (delay := min(each.delay for each in running)) > DELAY_SECONDS_MAX:
-        why = f"it applies with a delay of {delay} s"
-    elif stalled > STALL_SECONDS_MAX and (
-        not any(each.has_backlog for each in running) or blocks_applier(server)
+    if (
+        channels
+        and len(running) < len(channels)
+        and errors
+        and stalled > _REPLICA_STOPPED_SECONDS_MAX
     ):
-        why = f"it has applied nothing for {STALL_SECONDS_MAX:.0f} s"
+        why = f"its replication has stopped: {errors[0]}"
+    elif channels and not running and stalled > _REPLICA_STOPPED_SECONDS_MAX:
+        why = "its replication is stopped"
+    elif running and (delay := min(each.delay for each in running)) > REPLICA_DELAY_SECONDS_MAX:
+        why = f"it applies with a delay of {delay} s"
+    elif stalled > REPLICA_STALL_SECONDS_MAX and (
+        not any(each.has_backlog for each in running) or is_applier_waiting_for_lock(server)
+    ):
+        why = f"it has applied nothing for {REPLICA_STALL_SECONDS_MAX:.0f} s"
     elif waited > CATCH_UP_SECONDS_MAX:
         why = f"it has not caught up in {CATCH_UP_SECONDS_MAX:.0f} s"
     else:

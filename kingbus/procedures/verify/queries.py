@@ -11,36 +11,42 @@ from typing import Final, TypeAlias
 
 from kingbus.procedures.verify.definitions import Column, Definition, Index
 from kingbus.servers.dialect import Dialect, quoted
-from kingbus.texts import plain, sql_name
+from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
 Key: TypeAlias = tuple[str | None, ...]
 """The values of an index's columns as text, with strings in hexadecimal."""
 
-BUCKETS: Final = 1024
-COLUMN_BYTES_MAX: Final = 280
+HASH_BUCKET_COUNT: Final = 1024
+ENCODED_COLUMN_BYTES_MAX: Final = 280
 """The maximum number of bytes that one column adds to the string from which a row's hash is
 computed. That string must fit in `max_allowed_packet`.
 """
-_INLINE_BYTES_MAX: Final = 255
-_NUMBERS: Final = frozenset(("tinyint", "smallint", "mediumint", "int", "bigint", "decimal"))
-_ORDINALS: Final = frozenset(("enum", "set", "bit", "year"))
-_PRINTED: Final = frozenset(("date", "time", "datetime", "timestamp", "uuid", "inet4", "inet6"))
-_STRINGS: Final = frozenset(("char", "varchar", "binary", "varbinary")) | {
+_UNHASHED_STRING_BYTES_MAX: Final = 255
+_EXACT_NUMBER_TYPES: Final = frozenset(
+    ("tinyint", "smallint", "mediumint", "int", "bigint", "decimal")
+)
+_TYPES_CAST_TO_UNSIGNED: Final = frozenset(("enum", "set", "bit", "year"))
+_TYPES_HASHED_AS_TEXT: Final = frozenset(
+    ("date", "time", "datetime", "timestamp", "uuid", "inet4", "inet6")
+)
+_STRING_COLUMN_TYPES: Final = frozenset(("char", "varchar", "binary", "varbinary")) | {
     size + kind for size in ("tiny", "", "medium", "long") for kind in ("text", "blob")
 }
-_OLD_JSON: Final = "json of 5.7"
+_MYSQL_57_JSON_TYPE: Final = "json of 5.7"
 """The type name that replaces `json` if one server is MySQL 5.7, which prints the number 1.0 as
 1.
 """
-_KEY_KINDS: Final = (_NUMBERS | _ORDINALS | _PRINTED | _STRINGS) - {"set"}
+_USABLE_KEY_COLUMN_TYPES: Final = (
+    _EXACT_NUMBER_TYPES | _TYPES_CAST_TO_UNSIGNED | _TYPES_HASHED_AS_TEXT | _STRING_COLUMN_TYPES
+) - {"set"}
 """The types whose values can be written as literals that find the same rows again."""
-_PERIOD: Final = tuple(
+_SYSTEM_VERSIONING_COLUMNS: Final = tuple(
     Column(name=name, kind="timestamp", full_type="timestamp(6)")
     for name in ("row_start", "row_end")
 )
 
 
-class Queries:
+class ChecksumQueryBuilder:
     """The queries for a table that has the same columns at both servers.
 
     A query is returned with the placeholder `TABLE`, because the case of the table's name may
@@ -53,15 +59,15 @@ class Queries:
     def __init__(self, own: Definition, other: Definition, dialects: Sequence[Dialect]) -> None:
         named = {column.name: column for column in own.columns}
         is_mariadb, (older, newer) = dialects[0].is_mariadb, sorted(it.version for it in dialects)
-        json = _OLD_JSON if older < (8,) and older != newer else "json"
+        json = _MYSQL_57_JSON_TYPE if older < (8,) and older != newer else "json"
         # Skip MariaDB's virtual columns with the same expression on both servers: they may call
         # NOW(), and cannot really differ.
         self.columns = [
             replace(column, kind=json) if column.kind == "json" else column
             for column, twin in zip(own.columns, other.columns, strict=True)
             if not (is_mariadb and "" != column.virtual_expression == twin.virtual_expression)
-        ] + list(_PERIOD if own.has_implicit_period else ())
-        usable = {column.name for column in self.columns if column.kind in _KEY_KINDS}
+        ] + list(_SYSTEM_VERSIONING_COLUMNS if own.has_implicit_period else ())
+        usable = {column.name for column in self.columns if column.kind in _USABLE_KEY_COLUMN_TYPES}
         is_versioned = own.kind == "SYSTEM VERSIONED"
 
         def identifies(index: Index) -> bool:
@@ -86,12 +92,14 @@ class Queries:
         )
         table = self.TABLE + (" FOR SYSTEM_TIME ALL" if is_versioned else "")
         self._by_order, self._by_key = (
-            f"{table} FORCE INDEX ({sql_name(index.name)})" if index else table
+            f"{table} FORCE INDEX ({quote_sql_identifier(index.name)})" if index else table
             for index in (ordered, unique)
         )
-        self._hash = _hash(self.columns)
+        self._hash = _hash_columns_sql(self.columns)
         self._totals = f"COUNT(*), SUM({self._hash})"
-        self._bucket = f"CRC32({_encoding(self.key or self.columns)}) % {BUCKETS}"
+        self._bucket = (
+            f"CRC32({_serialize_columns_sql(self.key or self.columns)}) % {HASH_BUCKET_COUNT}"
+        )
 
     def chunk_end(self, after: Key | None, rows: int) -> str:
         """Build a query for the key at which the next chunk of the table ends, `rows` rows after
@@ -99,9 +107,10 @@ class Queries:
 
         Tables are compared chunk by chunk. The query returns no row if fewer rows remain.
         """
-        names = ", ".join(sql_name(column.name) for column in self.order)
+        names = ", ".join(quote_sql_identifier(column.name) for column in self.order)
         return (
-            f"SELECT {_key_values(self.order)} FROM (SELECT {names} FROM {self._by_order}"  # noqa: S608
+            f"SELECT {_select_key_values_sql(self.order)} FROM "  # noqa: S608
+            f"(SELECT {names} FROM {self._by_order}"
             f" WHERE {self.between(after, None)} ORDER BY {names} LIMIT {rows - 1}, 1) AS last_row"
         )
 
@@ -125,12 +134,12 @@ class Queries:
         The third value says whether a JSON document is unreadable. MySQL turns a document whose
         text exceeds `max_allowed_packet` into an empty string, and no valid document is empty.
         """
-        documents = (it.name for it in self.columns if it.kind in {"json", _OLD_JSON})
-        empty = " OR ".join(f"LENGTH({sql_name(name)}) = 0" for name in documents)
+        documents = (it.name for it in self.columns if it.kind in {"json", _MYSQL_57_JSON_TYPE})
+        empty = " OR ".join(f"LENGTH({quote_sql_identifier(name)}) = 0" for name in documents)
         unreadable = f"MAX({empty})" if empty else "0"
         return f"SELECT {self._totals}, {unreadable} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
 
-    def bucket_totals(self, chunk: str) -> str:
+    def bucket_checksums_query(self, chunk: str) -> str:
         """Build a query for the totals of each bucket of a chunk.
 
         A row's bucket is a hash of its key, or of all its values if the table has no key.
@@ -140,68 +149,74 @@ class Queries:
             f" WHERE {chunk} GROUP BY 1"
         )
 
-    def in_buckets(self, chunk: str, buckets: Iterable[Key]) -> str:
+    def restrict_to_buckets_sql(self, chunk: str, buckets: Iterable[Key]) -> str:
         """Extend the WHERE condition for a range of rows so that it selects only the rows in these
         hash buckets.
         """
         return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
 
-    def row_hashes(self, chunk: str, limit: int) -> str:
+    def row_hashes_query(self, chunk: str, limit: int) -> str:
         """Build a query for the key and the hash of each row in a chunk."""
         return (
-            f"SELECT {_key_values(self.key)}, {self._hash} FROM {self._by_order}"  # noqa: S608
+            f"SELECT {_select_key_values_sql(self.key)}, {self._hash} FROM {self._by_order}"  # noqa: S608
             f" WHERE {chunk} LIMIT {limit}"
         )
 
-    def column_hashes(self, keys: Iterable[Key]) -> str:
+    def column_hashes_query(self, keys: Iterable[Key]) -> str:
         """Build a query for the key and a hash of each column, for the rows with these keys."""
-        hashes = ", ".join(_hash([column]) for column in self.columns)
-        rows = " OR ".join(" AND ".join(map(_equal, self.key, key)) for key in keys)
-        return f"SELECT {_key_values(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
+        hashes = ", ".join(_hash_columns_sql([column]) for column in self.columns)
+        rows = " OR ".join(" AND ".join(map(_column_equals_sql, self.key, key)) for key in keys)
+        return (
+            f"SELECT {_select_key_values_sql(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
+        )
 
     def describe(self, key: Key) -> str:
         """Write a row's key as a condition that an operator can read and paste."""
         return " AND ".join(
-            f"{column.name} = {_readable(column, value or '')}"
+            f"{column.name} = {_format_key_value(column, value or '')}"
             for column, value in zip(self.key, key, strict=True)
         )
 
 
-def _hash(columns: Sequence[Column]) -> str:
+def _hash_columns_sql(columns: Sequence[Column]) -> str:
     """Write the expression for the first 64 bits of the SHA-256 of these columns."""
-    return f"CAST(CONV(LEFT(SHA2({_encoding(columns)}, 256), 16), 16, 10) AS UNSIGNED)"
+    return f"CAST(CONV(LEFT(SHA2({_serialize_columns_sql(columns)}, 256), 16), 16, 10) AS UNSIGNED)"
 
 
-def _encoding(columns: Sequence[Column]) -> str:
-    flags = [f"ISNULL({sql_name(column.name)})" for column in columns if column.is_nullable]
-    return f"CONCAT_WS(_binary',', {', '.join([*flags, *map(_encoded, columns)])})"
+def _serialize_columns_sql(columns: Sequence[Column]) -> str:
+    flags = [
+        f"ISNULL({quote_sql_identifier(column.name)})" for column in columns if column.is_nullable
+    ]
+    return f"CONCAT_WS(_binary',', {', '.join([*flags, *map(_serialize_column_sql, columns)])})"
 
 
-def _encoded(column: Column) -> str:
+def _serialize_column_sql(column: Column) -> str:
     """Build the CONCAT_WS arguments that serialize one column for a row's hash. All arguments are
     NULL if the column is NULL.
     """
-    name, kind = sql_name(column.name), column.kind
-    if kind in _NUMBERS or kind in _PRINTED:
+    name, kind = quote_sql_identifier(column.name), column.kind
+    if kind in _EXACT_NUMBER_TYPES or kind in _TYPES_HASHED_AS_TEXT:
         return f"{name} + 0" if column.is_zerofill else name
-    if kind in _ORDINALS:
+    if kind in _TYPES_CAST_TO_UNSIGNED:
         return f"CAST({name} AS UNSIGNED)"
     if kind in {"float", "double"}:
         # Hash a float as a POINT, because a POINT stores the exact bits of its coordinates, whereas
         # a number may be printed rounded.
         return f"POINT({name}, 0)"
-    if kind == _OLD_JSON:
-        return _encoded_old_json(name)
+    if kind == _MYSQL_57_JSON_TYPE:
+        return _serialize_mysql_57_json_sql(name)
     # Pass the value directly to SHA2, because, unlike CAST and CONCAT, SHA2 accepts a value that is
     # larger than `max_allowed_packet`.
     digest = f"CAST(SHA2({name}, 256) AS BINARY)"
-    if kind not in _STRINGS:
+    if kind not in _STRING_COLUMN_TYPES:
         return digest
     length = f"LENGTH({name})"
-    return f"{length}, IF({length} > {_INLINE_BYTES_MAX}, {digest}, CAST({name} AS BINARY))"
+    return (
+        f"{length}, IF({length} > {_UNHASHED_STRING_BYTES_MAX}, {digest}, CAST({name} AS BINARY))"
+    )
 
 
-def _encoded_old_json(name: str) -> str:
+def _serialize_mysql_57_json_sql(name: str) -> str:
     """Write the CONCAT_WS arguments for a JSON column, with any trailing `.0` removed from its
     numbers.
 
@@ -216,53 +231,55 @@ def _encoded_old_json(name: str) -> str:
     return ", ".join([*counts, f"CAST({digest} AS BINARY)"])
 
 
-def _key_values(columns: Sequence[Column]) -> str:
+def _select_key_values_sql(columns: Sequence[Column]) -> str:
     def value(column: Column) -> str:
-        if column.kind in _STRINGS:
-            return f"HEX({sql_name(column.name)})"
-        return f"CAST({_encoded(column)} AS CHAR)"
+        if column.kind in _STRING_COLUMN_TYPES:
+            return f"HEX({quote_sql_identifier(column.name)})"
+        return f"CAST({_serialize_column_sql(column)} AS CHAR)"
 
     return ", ".join(map(value, columns))
 
 
-def _literal(column: Column, value: str) -> str:
-    if column.kind in _STRINGS:
+def _key_value_literal(column: Column, value: str) -> str:
+    if column.kind in _STRING_COLUMN_TYPES:
         return f"_{column.collation.partition('_')[0] or 'binary'} X'{bytes.fromhex(value).hex()}'"
-    is_number = column.kind not in _PRINTED and re.fullmatch(r"-?[\d.]+", value)
+    is_number = column.kind not in _TYPES_HASHED_AS_TEXT and re.fullmatch(r"-?[\d.]+", value)
     return value if is_number else quoted(value)
 
 
-def _readable(column: Column, value: str) -> str:
-    if column.kind in _STRINGS:
+def _format_key_value(column: Column, value: str) -> str:
+    if column.kind in _STRING_COLUMN_TYPES:
         text = bytes.fromhex(value).decode(errors="replace")
         is_legible = text.isascii() or (
             column.collation.startswith("utf8") and "\ufffd" not in text
         )
-        return plain(quoted(text) if is_legible and text.isprintable() else f"X'{value}'", 200)
-    return _literal(column, value)
+        return escape_and_truncate(
+            quoted(text) if is_legible and text.isprintable() else f"X'{value}'", 200
+        )
+    return _key_value_literal(column, value)
 
 
-def _equal(column: Column, value: str | None) -> str:
-    name = sql_name(column.name)
-    return f"{name} IS NULL" if value is None else f"{name} = {_literal(column, value)}"
+def _column_equals_sql(column: Column, value: str | None) -> str:
+    name = quote_sql_identifier(column.name)
+    return f"{name} IS NULL" if value is None else f"{name} = {_key_value_literal(column, value)}"
 
 
 def _key_range_condition(columns: Sequence[Column], key: Key, sign: str) -> str:
     """Write the condition for the rows after a key (`>`), or up to and including it (`<`)."""
-    same = list(map(_equal, columns, key))
+    same = list(map(_column_equals_sql, columns, key))
     cases = [
-        " AND ".join([*same[:at], _unequal(column, key[at], sign)])
+        " AND ".join([*same[:at], _strict_comparison_sql(column, key[at], sign)])
         for at, column in enumerate(columns)
     ]
     return f"({' OR '.join([*cases, ' AND '.join(same)] if sign == '<' else cases)})"
 
 
-def _unequal(column: Column, value: str | None, sign: str) -> str:
+def _strict_comparison_sql(column: Column, value: str | None, sign: str) -> str:
     """Write a strict comparison in the order of an index, in which NULL comes first."""
-    name = sql_name(column.name)
+    name = quote_sql_identifier(column.name)
     if value is None:
         return f"{name} IS NOT NULL" if sign == ">" else "FALSE"
-    condition = f"{name} {sign} {_literal(column, value)}"
+    condition = f"{name} {sign} {_key_value_literal(column, value)}"
     # Servers use an index on an ENUM only for equality, so list the members instead of a range.
     if column.kind == "enum":
         members = column.full_type.count("','") + 1

@@ -10,11 +10,11 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.member import Member
 from kingbus.procedures.progress import Update
-from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.relay import relay_state
-from kingbus.procedures.shared.sightings import send_sighting, sighting_of
-from kingbus.procedures.verify.definitions import Listing, list_tables
-from kingbus.procedures.verify.pair import LagError, Pair
+from kingbus.procedures.shared.sightings import build_server_observation, send_server_observation
+from kingbus.procedures.verify.definitions import ListedTable, list_tables
+from kingbus.procedures.verify.pair import LagError, ServerPair
 from kingbus.procedures.verify.tables import (
     DIFFERENT,
     EQUAL,
@@ -27,22 +27,25 @@ from kingbus.procedures.verify.tables import (
 from kingbus.servers.errors import ServerError, ServerLostError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import SEE_REPLICATION, Needs, PrivilegeNeed
+from kingbus.servers.privileges import SEE_REPLICATION, PrivilegeNeed, PrivilegeNeeds
 from kingbus.servers.server import Account, Server
-from kingbus.state.suspects import COMPARED
+from kingbus.state.suspects import COMPARISON_REASON_PREFIX
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-NEEDS: Final[Needs] = (PrivilegeNeed(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
+REQUIRED_VERIFY_PRIVILEGES: Final[PrivilegeNeeds] = (
+    PrivilegeNeed(purpose="read all tables", both=("SELECT",)),
+    *SEE_REPLICATION,
+)
 """The required privileges. Without SELECT on `*.*`, a server hides tables, and a missing table
 would go unnoticed.
 """
-_LISTINGS_MAX: Final = 5
+_TABLE_LISTING_PASSES_MAX: Final = 5
 """How often the tables are listed, to find those that were created or renamed during the run."""
-_FINDINGS: Final = {
-    DIFFERENT: COMPARED + " that {} differs",
-    MISSING: COMPARED + " that {} is missing",
-    EXTRA: COMPARED + " the extra table {}",
+_FINDING_TEXTS_BY_VERDICT: Final = {
+    DIFFERENT: COMPARISON_REASON_PREFIX + " that {} differs",
+    MISSING: COMPARISON_REASON_PREFIX + " that {} is missing",
+    EXTRA: COMPARISON_REASON_PREFIX + " the extra table {}",
 }
 
 
@@ -87,7 +90,7 @@ class Verification:
         self._options = options
         self._bar = bar
         self._verdicts: dict[Table, Verdict] = {}
-        self._source_address = self._current_source()
+        self._source_address = self._fetch_source_address()
         self._report = Report(options.address, options.against or self._source_address)
 
     def run(self) -> Report:
@@ -97,12 +100,12 @@ class Verification:
                 for address in (self._report.address, self._report.against)
             ]
             facts = [look(server, is_brief=True) for server in servers]
-            self._check(servers, facts)
+            self._check_servers_comparable(servers, facts)
             suspect_number = self._report_observations(servers)
-            source = self._source(stack, servers, facts)
-            pair = stack.enter_context(closing(Pair(servers, source, self._bar)))
+            source = self._connect_to_source(stack, servers, facts)
+            pair = stack.enter_context(closing(ServerPair(servers, source, self._bar)))
             try:
-                self._compare(pair)
+                self._compare_all_tables(pair)
                 # Wait for replication once more, because the replica's applier may have stopped at
                 # a row that looked equal.
                 pair.catch_up()
@@ -112,13 +115,15 @@ class Verification:
                 self._report.error = str(error)
         self._report.tables = list(self._verdicts.values())
         self._check_source_is_unchanged()
-        self._report.recorded = self._record(facts, suspect_number)
+        self._report.recorded = self._record_result_in_cluster(facts, suspect_number)
         return self._report
 
-    def _current_source(self) -> str:
-        return source_of(self._member.api.get_binlog_syncer_status(channel=self._options.channel))
+    def _fetch_source_address(self) -> str:
+        return get_source_address(
+            self._member.api.get_binlog_syncer_status(channel=self._options.channel)
+        )
 
-    def _check(self, servers: list[Server], facts: list[Facts]) -> None:
+    def _check_servers_comparable(self, servers: list[Server], facts: list[Facts]) -> None:
         own, other = facts
         if own.uuid == other.uuid:
             what = f"the same server as {other.address}" if self._options.against else "the source"
@@ -129,12 +134,14 @@ class Verification:
         if own.dialect.flavor != other.dialect.flavor:
             raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
         for server in servers:
-            server.require(NEEDS)
+            server.require(REQUIRED_VERIFY_PRIVILEGES)
             if server.variables(["gtid_mode"]).get("gtid_mode", "ON") != "ON":
                 hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
                 raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
 
-    def _source(self, stack: ExitStack, servers: list[Server], facts: list[Facts]) -> Server | None:
+    def _connect_to_source(
+        self, stack: ExitStack, servers: list[Server], facts: list[Facts]
+    ) -> Server | None:
         """Find or open the connection to the source, or return None if the source is down.
 
         Two replicas can be compared without the source.
@@ -163,7 +170,10 @@ class Verification:
         ours = relay.own | relay.upstream
         try:
             own, _ = (
-                send_sighting(self._member, channel, e, sighting_of(look(e), ours)) for e in servers
+                send_server_observation(
+                    self._member, channel, e, build_server_observation(look(e), ours)
+                )
+                for e in servers
             )
         except AdminApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
@@ -171,11 +181,11 @@ class Verification:
             return 0  # A read-only API role can compare servers, but cannot record anything.
         return own["suspect_number"]
 
-    def _compare(self, pair: Pair) -> None:
+    def _compare_all_tables(self, pair: ServerPair) -> None:
         """Compare each table, and then those that have been created or replaced meanwhile."""
         verdicts, total = self._verdicts, 0
-        compared: dict[Table, Listing] = {}
-        for _ in range(_LISTINGS_MAX):
+        compared: dict[Table, ListedTable] = {}
+        for _ in range(_TABLE_LISTING_PASSES_MAX):
             due = {
                 table: (names, listing)
                 for table, (names, listing) in self._tables(pair).items()
@@ -195,23 +205,27 @@ class Verification:
                 else:
                     verdicts[table], compared[table] = verdict, listing
 
-    def _tables(self, pair: Pair) -> dict[Table, tuple[list[Table], Listing]]:
+    def _tables(self, pair: ServerPair) -> dict[Table, tuple[list[Table], ListedTable]]:
         """List the chosen tables of both servers, each with its name at either server."""
         folds = [bool(it.rows("SELECT @@lower_case_table_names")[0][0]) for it in pair.servers]
         own, other = map(list_tables, pair.servers)
-        twins = {_lower(table): table for table in own} if any(folds) else {}
+        twins = {_lowercase_table_name(table): table for table in own} if any(folds) else {}
         found = {}
         for table, listing in other.items():
-            twin = table if table in own else twins.get(_lower(table), table)
+            twin = table if table in own else twins.get(_lowercase_table_name(table), table)
             own.pop(twin, None)
             found[table] = [twin, table], listing
-        found |= {table: ([table, table], Listing()) for table in own}
+        found |= {table: ([table, table], ListedTable()) for table in own}
         if self._options.tables:
             patterns = TablePatterns.parse(self._options.tables, ignore_case=any(folds))
             unmatched = patterns.unmatched((it.schema, it.name) for it in found)
             if unmatched and not self._verdicts:
-                raise KingbusError(f"--tables: no table matches {plain(', '.join(unmatched), 300)}")
-            found = {it: found[it] for it in found if patterns.pattern_of(it.schema, it.name)}
+                raise KingbusError(
+                    f"--tables: no table matches {escape_and_truncate(', '.join(unmatched), 300)}"
+                )
+            found = {
+                it: found[it] for it in found if patterns.most_specific_pattern(it.schema, it.name)
+            }
         return dict(sorted(found.items(), key=lambda item: str(item[0])))
 
     def _check_source_is_unchanged(self) -> None:
@@ -219,7 +233,7 @@ class Verification:
         of the old source.
         """
         try:
-            if self._current_source() == self._source_address:
+            if self._fetch_source_address() == self._source_address:
                 return
             self._report.error = "the source was replaced during the comparison; repeat the command"
         except AdminApiError as error:
@@ -229,12 +243,12 @@ class Verification:
             for each in self._report.tables
         ]
 
-    def _record(self, facts: list[Facts], suspect_number: int) -> str:
+    def _record_result_in_cluster(self, facts: list[Facts], suspect_number: int) -> str:
         report = self._report
         findings = (
-            _FINDINGS[each.verdict].format(plain(each.table, 140))
+            _FINDING_TEXTS_BY_VERDICT[each.verdict].format(escape_and_truncate(each.table, 140))
             for each in report.tables
-            if each.verdict in _FINDINGS
+            if each.verdict in _FINDING_TEXTS_BY_VERDICT
         )
         difference = next(findings, "")
         is_complete = not (self._options.tables or report.error) and all(
@@ -257,5 +271,5 @@ class Verification:
             return f"the cluster could not record the result: {error}"
 
 
-def _lower(table: Table) -> Table:
+def _lowercase_table_name(table: Table) -> Table:
     return Table(table.schema.lower(), table.name.lower())

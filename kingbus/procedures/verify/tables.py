@@ -11,12 +11,17 @@ from typing import Any, Final, TypeVar
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update
 from kingbus.procedures.verify.definitions import Definition, read_definition
-from kingbus.procedures.verify.evidence import SAMPLES_FOR_DIFFERENCE, Evidence, weight
-from kingbus.procedures.verify.pair import Pair, Result
-from kingbus.procedures.verify.queries import BUCKETS, COLUMN_BYTES_MAX, Key, Queries
+from kingbus.procedures.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, Evidence, sample_weight
+from kingbus.procedures.verify.pair import QueryResultRows, ServerPair
+from kingbus.procedures.verify.queries import (
+    ENCODED_COLUMN_BYTES_MAX,
+    HASH_BUCKET_COUNT,
+    ChecksumQueryBuilder,
+    Key,
+)
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.statements.statement import Table
-from kingbus.texts import sql_name
+from kingbus.texts import quote_sql_identifier
 
 EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
     "equal",
@@ -26,30 +31,30 @@ EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
     "not-compared",
 )
 KEYS_SHOWN_MAX: Final = 5
-_ATTEMPTS_MAX: Final = 8
+_CHUNK_ATTEMPTS_MAX: Final = 8
 """How many consecutive times the checksum query for a range of rows may fail, as happens while the
 table is altered.
 """
 _UNDECIDED_SECONDS_MAX: Final = 30.0
-_FRUITLESS_SAMPLES_MAX: Final = 3 * SAMPLES_FOR_DIFFERENCE
+_SAMPLES_WITHOUT_PROGRESS_MAX: Final = 3 * SAMPLES_TO_PROVE_DIFFERENCE
 """The maximum number of repeated reads of both servers that may decide no row as equal or
 different. The limit allows for reads that prove nothing because the rows were just written.
 """
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
-_CHUNK_SECONDS: Final = 0.15
+_CHUNK_TARGET_SECONDS: Final = 0.15
 _BLOCKING_CHUNK_SECONDS: Final = 0.04
 """The target duration in seconds of one checksum query for engines other than InnoDB. It is short
 because a read blocks writes in those engines.
 """
 _LISTED_ROWS_MAX: Final = 20_000
-_VALUES_AT_ONCE: Final = 2000
+_COLUMN_HASHES_PER_QUERY: Final = 2000
 _LOCKED_ROWS_MAX: Final = 2000
-_INTERRUPTED: Final = 1317
+_QUERY_INTERRUPTED_ERROR_CODE: Final = 1317
 _REMOTE_ENGINES: Final = frozenset(("FEDERATED", "CONNECT", "SPIDER", "SPHINX"))
 
 _T = TypeVar("_T")
-_Rows = dict[Key, tuple[Any, ...]]
+_RowValuesByKey = dict[Key, tuple[Any, ...]]
 
 
 @dataclass(slots=True)
@@ -72,7 +77,7 @@ class _UndecidedError(KingbusError):
 class TableComparison:
     """The comparison of one table, whose name at each server is in `names`."""
 
-    def __init__(self, pair: Pair, names: Sequence[Table], bar: Update) -> None:
+    def __init__(self, pair: ServerPair, names: Sequence[Table], bar: Update) -> None:
         self._pair = pair
         self._names = names
         self._bar = bar
@@ -87,26 +92,26 @@ class TableComparison:
         """Compare the table; None if it has been dropped. Raises ServerLostError and LagError."""
         while True:
             try:
-                return self._attempt()
+                return self._attempt_comparison()
             except ServerRefusedError as error:
-                reason = self._explain(error)
+                reason = self._describe_query_error(error)
             except _UndecidedError as error:
                 return Verdict(self._verdict.table, NOT_COMPARED, str(error))
             self._failures += 1
-            if self._failures >= _ATTEMPTS_MAX:
+            if self._failures >= _CHUNK_ATTEMPTS_MAX:
                 return Verdict(self._verdict.table, NOT_COMPARED, reason)
             self._chunk_rows = max(1, self._chunk_rows // 4)
             time.sleep(0.1 * self._failures)
 
-    def _explain(self, error: ServerRefusedError) -> str:
-        if error.code != _INTERRUPTED:
+    def _describe_query_error(self, error: ServerRefusedError) -> str:
+        if error.code != _QUERY_INTERRUPTED_ERROR_CODE:
             return str(error)
         if self._pair.sees_sessions:
             return "reading it takes long and held up other sessions; a primary key would help"
         return "reading it takes long, which is safe only for a user with the privilege PROCESS"
 
-    def _attempt(self) -> Verdict | None:
-        verdict, (own, other) = self._verdict, self._settled_definitions()
+    def _attempt_comparison(self) -> Verdict | None:
+        verdict, (own, other) = self._verdict, self._read_stable_definitions()
         if own is None or other is None:
             return Verdict(verdict.table, EXTRA if own else MISSING) if own or other else None
         if difference := own.difference_from(other):
@@ -116,9 +121,11 @@ class TableComparison:
             raise _UndecidedError(f"the engine {min(remote)} keeps its rows elsewhere")
         if own.is_versioned_by_transaction:
             raise _UndecidedError("it is versioned by transaction ids, which differ by server")
-        if len(own.columns) * COLUMN_BYTES_MAX > self._pair.packet_bytes:
+        if len(own.columns) * ENCODED_COLUMN_BYTES_MAX > self._pair.packet_bytes:
             raise _UndecidedError("max_allowed_packet is too small for this many columns")
-        queries = Queries(own, other, [server.dialect() for server in self._pair.servers])
+        queries = ChecksumQueryBuilder(
+            own, other, [server.dialect() for server in self._pair.servers]
+        )
         # Start the table over only if the index by which it is read has changed. After other DDL,
         # the ranges that were already compared are still valid.
         if queries.order != self._order:
@@ -138,29 +145,29 @@ class TableComparison:
     def _read_definitions(self) -> list[Definition | None]:
         return list(map(read_definition, self._pair.servers, self._names))
 
-    def _settled_definitions(self) -> list[Definition | None]:
+    def _read_stable_definitions(self) -> list[Definition | None]:
         """Read both table definitions until they agree, or differ for longer than replication lag
         explains.
         """
         last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
         while True:
-            sample = self._pair.sample if last else self._pair.first_sample
+            sample = self._pair.sample if last else self._pair.read_with_occasional_catch_up
             found, is_quiet = sample(self._read_definitions)
             own, other = found
-            total = (total if found == last else 0) + weight(is_quiet=is_quiet)
+            total = (total if found == last else 0) + sample_weight(is_quiet=is_quiet)
             agree = not own.difference_from(other) if own and other else own is other
-            if agree or total >= SAMPLES_FOR_DIFFERENCE:
+            if agree or total >= SAMPLES_TO_PROVE_DIFFERENCE:
                 return found
             if found != last and time.monotonic() > deadline:
                 raise _UndecidedError("its definition keeps changing")
             last = found
-            _pause()
+            _sleep_random_moment()
 
-    def _compare_chunks(self, queries: Queries) -> bool:
+    def _compare_chunks(self, queries: ChecksumQueryBuilder) -> bool:
         """Compare the checksums of the table's remaining key ranges, and stop at the first range
         that differs. Return True if all ranges are equal.
         """
-        goal = _CHUNK_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
+        goal = _CHUNK_TARGET_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
         while True:
             last = None
             if queries.order:
@@ -169,7 +176,7 @@ class TableComparison:
                 last = found[0] if found and found[0] != self._after else None
             chunk = queries.between(self._after, last)
             read = partial(self._pair.run, self._query_for_each_server(queries.totals(chunk)))
-            totals, is_quiet = self._pair.first_sample(read)
+            totals, is_quiet = self._pair.read_with_occasional_catch_up(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
                 raise _UndecidedError(
                     "a JSON document exceeds max_allowed_packet; raise that limit"
@@ -190,26 +197,28 @@ class TableComparison:
             self._after, self._failures = last, 0
             self._chunk_rows = max(1, min(int(self._chunk_rows * goal / seconds), _CHUNK_ROWS_MAX))
 
-    def _compare_buckets(self, queries: Queries, chunk: str) -> bool:
+    def _compare_buckets(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
         """Find the rows that look different in a key range whose checksums differ, and read them
         again to decide. Return True if all of them turn out to be equal.
         """
         if not queries.key:
             return self._compare_without_key(queries, chunk)
-        buckets = _unequal(self._settled(queries.bucket_totals(chunk)), 1)
+        buckets = _find_differing_rows(self._settled(queries.bucket_checksums_query(chunk)), 1)
         largest = max((totals[0] for totals in buckets.values()), default=1)
-        for batch in _batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
-            rows = queries.in_buckets(chunk, batch)
-            listed = self._settled(queries.row_hashes(rows, _LISTED_ROWS_MAX))
-            keys = sorted(_unequal(listed, len(queries.key)), key=_natural_order)
-            for some in _batches(keys, max(1, min(200, _VALUES_AT_ONCE // len(queries.columns)))):
+        for batch in _split_into_batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
+            rows = queries.restrict_to_buckets_sql(chunk, batch)
+            listed = self._settled(queries.row_hashes_query(rows, _LISTED_ROWS_MAX))
+            keys = sorted(_find_differing_rows(listed, len(queries.key)), key=_natural_sort_key)
+            for some in _split_into_batches(
+                keys, max(1, min(200, _COLUMN_HASHES_PER_QUERY // len(queries.columns)))
+            ):
                 if not self._compare_rows(queries, some):
                     return False
             if max(map(len, listed)) >= _LISTED_ROWS_MAX:
                 raise ServerRefusedError("too many of its rows change at once")
         return True
 
-    def _settled(self, query: str) -> list[Result]:
+    def _settled(self, query: str) -> list[QueryResultRows]:
         """Run a query on both servers, and repeat it if one matching result would not prove
         equality.
         """
@@ -217,34 +226,34 @@ class TableComparison:
         first, is_quiet = self._pair.sample(read)
         return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
 
-    def _compare_rows(self, queries: Queries, keys: Sequence[Key]) -> bool:
+    def _compare_rows(self, queries: ChecksumQueryBuilder, keys: Sequence[Key]) -> bool:
         """Read rows again until each is known to be equal, or some are known to differ."""
         evidence = Evidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
 
-        def keyed(results: list[Result]) -> list[_Rows]:
-            return [_by_key(result, len(queries.key)) for result in results]
+        def keyed(results: list[QueryResultRows]) -> list[_RowValuesByKey]:
+            return [_index_rows_by_key(result, len(queries.key)) for result in results]
 
-        def read() -> list[_Rows]:
+        def read() -> list[_RowValuesByKey]:
             return keyed(
                 self._pair.run(
-                    self._query_for_each_server(queries.column_hashes(evidence.undecided))
+                    self._query_for_each_server(queries.column_hashes_query(evidence.undecided))
                 )
             )
 
         def prove() -> None:
             for key in random.sample(list(evidence.undecided), min(5, len(evidence.undecided))):
-                query = queries.column_hashes([key])
+                query = queries.column_hashes_query([key])
                 if results := self._read_locked(query, waits=queries.is_key_primary):
-                    evidence.add_proof(keyed(results), key)
+                    evidence.add_locked_read(keyed(results), key)
 
         self._collect_evidence(evidence, read, prove, glimpses=self._pair.logs_rows)
-        for key in sorted(evidence.different, key=_natural_order)[:KEYS_SHOWN_MAX]:
+        for key in sorted(evidence.different, key=_natural_sort_key)[:KEYS_SHOWN_MAX]:
             names = ", ".join(queries.columns[at].name for at in evidence.different[key])
             how = {0: "is missing", 1: "is extra"}.get(evidence.absent_at.get(key, -1))
             self._verdict.keys.append(f"{queries.describe(key)} {how or f'differs in {names}'}")
         return not evidence.different
 
-    def _compare_without_key(self, queries: Queries, chunk: str) -> bool:
+    def _compare_without_key(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
         """Compare the buckets of a chunk in a table without a key, and return whether they are
         equal.
 
@@ -252,14 +261,17 @@ class TableComparison:
         row stops the replica. If the source logs statements, a wrong row could escape that way, so
         the buckets count only if rows were added and none was changed.
         """
-        latest: _Rows = {}
+        latest: _RowValuesByKey = {}
         has_lost_rows = False
 
-        def read() -> list[_Rows]:
+        def read() -> list[_RowValuesByKey]:
             nonlocal has_lost_rows
-            query = queries.bucket_totals(queries.in_buckets(chunk, evidence.undecided))
+            query = queries.bucket_checksums_query(
+                queries.restrict_to_buckets_sql(chunk, evidence.undecided)
+            )
             rows = [
-                _by_key(result, 1) for result in self._pair.run(self._query_for_each_server(query))
+                _index_rows_by_key(result, 1)
+                for result in self._pair.run(self._query_for_each_server(query))
             ]
             for bucket in evidence.undecided:
                 new = rows[1].get(bucket, (0, 0))
@@ -270,21 +282,21 @@ class TableComparison:
         deadline = time.monotonic() + _UNDECIDED_SECONDS_MAX
         while time.monotonic() < deadline:
             latest, has_lost_rows = {}, False
-            buckets: list[Any] = [(number,) for number in range(BUCKETS)]
+            buckets: list[Any] = [(number,) for number in range(HASH_BUCKET_COUNT)]
             evidence = Evidence(buckets, 1, logs_rows=self._pair.logs_rows)
             self._collect_evidence(evidence, read, lambda: None, glimpses=False)
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
             is_small = sum(count for count, _ in latest.values()) <= _LOCKED_ROWS_MAX
-            query = queries.bucket_totals(chunk)
+            query = queries.bucket_checksums_query(chunk)
             if is_small and (results := self._read_locked(query, waits=False)):
-                return not _unequal(results, 1)
+                return not _find_differing_rows(results, 1)
         raise _UndecidedError("it has no unique key, and statements keep changing its rows")
 
     def _collect_evidence(
         self,
         evidence: Evidence[Key],
-        read: Callable[[], list[_Rows]],
+        read: Callable[[], list[_RowValuesByKey]],
         prove: Callable[[], None],
         *,
         glimpses: bool,
@@ -307,14 +319,14 @@ class TableComparison:
             if len(evidence.undecided) < left:
                 fruitless, left, advanced_at = 0, len(evidence.undecided), time.monotonic()
             elif (
-                fruitless > _FRUITLESS_SAMPLES_MAX
+                fruitless > _SAMPLES_WITHOUT_PROGRESS_MAX
                 and time.monotonic() > advanced_at + _UNDECIDED_SECONDS_MAX
             ):
                 raise _UndecidedError("some rows change faster than the replica catches up")
             else:
-                _pause()
+                _sleep_random_moment()
 
-    def _read_locked(self, query: str, *, waits: bool) -> list[Result] | None:
+    def _read_locked(self, query: str, *, waits: bool) -> list[QueryResultRows] | None:
         """Run a query on both servers while its rows are locked, or return None if that is
         impossible.
 
@@ -327,7 +339,7 @@ class TableComparison:
         has_nowait = dialect.version >= ((10, 3) if dialect.is_mariadb else (8,))
         if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
             locking = [
-                self._query_for_each_server(f"LOCK TABLES {Queries.TABLE} READ")[1],
+                self._query_for_each_server(f"LOCK TABLES {ChecksumQueryBuilder.TABLE} READ")[1],
                 queries[1],
             ]
         elif self._engines == {"INNODB"} and (waits or has_nowait):
@@ -338,17 +350,20 @@ class TableComparison:
         return self._pair.read_locked(locking, queries)
 
     def _query_for_each_server(self, query: str) -> list[str]:
-        names = (f"{sql_name(table.schema)}.{sql_name(table.name)}" for table in self._names)
-        return [query.replace(Queries.TABLE, name) for name in names]
+        names = (
+            f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
+            for table in self._names
+        )
+        return [query.replace(ChecksumQueryBuilder.TABLE, name) for name in names]
 
 
-def _by_key(result: Result, key_width: int) -> _Rows:
+def _index_rows_by_key(result: QueryResultRows, key_width: int) -> _RowValuesByKey:
     return {row[:key_width]: row[key_width:] for row in result}
 
 
-def _unequal(results: Sequence[Result], key_width: int) -> _Rows:
+def _find_differing_rows(results: Sequence[QueryResultRows], key_width: int) -> _RowValuesByKey:
     """Return the rows that are not the same in all results, each with its largest values."""
-    keyed = [_by_key(result, key_width) for result in results]
+    keyed = [_index_rows_by_key(result, key_width) for result in results]
     return {
         key: max(each[key] for each in keyed if key in each)
         for key in set().union(*keyed)
@@ -356,16 +371,16 @@ def _unequal(results: Sequence[Result], key_width: int) -> _Rows:
     }
 
 
-def _natural_order(key: Key) -> list[tuple[int, str]]:
+def _natural_sort_key(key: Key) -> list[tuple[int, str]]:
     return [(len(value or ""), value or "") for value in key]
 
 
-def _batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
+def _split_into_batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
     rest = iter(items)
     while batch := list(islice(rest, size)):
         yield batch
 
 
-def _pause() -> None:
+def _sleep_random_moment() -> None:
     """Wait for a random moment, so that samples do not fall in step with an application."""
     time.sleep(random.uniform(0.005, 0.05))  # noqa: S311

@@ -17,8 +17,8 @@ from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, EventBatch
 from kingbus.pb.record_pb2 import SpanLayout
 from kingbus.raft.types import Entry
-from kingbus.relay.served_batch import Receipts, ServedBatch
-from kingbus.state.command import LENGTH_BYTES
+from kingbus.relay.served_batch import ServedBatch, TransactionReceiveTimes
+from kingbus.state.command import LENGTH_PREFIX_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20
 """The maximum decompressed size of a stored layout, which says where the packets of merged Raft log
@@ -49,9 +49,9 @@ class Layout:
         `places` are the offsets at which the entries' data ends in their segment files.
         """
         datas = [entry.data for entry in entries]
-        heads = np.frombuffer(b"".join([data[:LENGTH_BYTES] for data in datas]), "<u4")
-        parts = list(zip(datas, (heads + LENGTH_BYTES).tolist(), strict=True))
-        commands = map(Command.FromString, [data[LENGTH_BYTES:end] for data, end in parts])
+        heads = np.frombuffer(b"".join([data[:LENGTH_PREFIX_BYTES] for data in datas]), "<u4")
+        parts = list(zip(datas, (heads + LENGTH_PREFIX_BYTES).tolist(), strict=True))
+        commands = map(Command.FromString, [data[LENGTH_PREFIX_BYTES:end] for data, end in parts])
         metas = [command.event_batch for command in commands]
         tails = [data[end:] for data, end in parts]
         lengths = list(map(len, tails))
@@ -67,7 +67,7 @@ class Layout:
         meta = _merge_batch_metadata(metas, lengths)
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
-    def followed_by(self, other: Self, packets: bytes) -> "Layout":
+    def concatenate_layout(self, other: Self, packets: bytes) -> "Layout":
         """Return the layout of these Raft log entries followed by the entries of `other`, whose
         MySQL packets are `packets`.
         """
@@ -101,11 +101,11 @@ class Layout:
 
         Each transaction keeps the time at which its entry was received.
         """
-        return ServedBatch.joined(self.meta, packets, self._receipts)
+        return ServedBatch.joined(self.meta, packets, self._build_receive_times)
 
-    def _receipts(self) -> Receipts:
+    def _build_receive_times(self) -> TransactionReceiveTimes:
         counts = self._column(_TRANSACTIONS)
-        return Receipts(
+        return TransactionReceiveTimes(
             received=self._column(_RECEIVED).repeat(counts),
             caught_up=self._column(_CAUGHT_UP).repeat(counts),
         )
@@ -115,10 +115,12 @@ class Layout:
         tenth.
         """
         stored = SpanLayout(meta=self.meta, crc=self.crc)
-        stored.entries = _differences(self.entries, "<i8")
-        stored.meta.packet_offsets = _differences(_numbers(self.meta.packet_offsets), "<u4")
-        starts = _numbers(self.meta.transaction_packets)
-        stored.meta.transaction_packets = _differences(starts, "<u4")
+        stored.entries = _delta_encode(self.entries, "<i8")
+        stored.meta.packet_offsets = _delta_encode(
+            _decode_uint32_array(self.meta.packet_offsets), "<u4"
+        )
+        starts = _decode_uint32_array(self.meta.transaction_packets)
+        stored.meta.transaction_packets = _delta_encode(starts, "<u4")
         compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
         return compressor.compress(stored.SerializeToString())
 
@@ -133,8 +135,8 @@ class Layout:
         except (zstandard.ZstdError, DecodeError, ValueError):
             return None
         meta = stored.meta
-        meta.packet_offsets = _undo_differences(meta.packet_offsets)
-        meta.transaction_packets = _undo_differences(meta.transaction_packets)
+        meta.packet_offsets = _delta_decode(meta.packet_offsets)
+        meta.transaction_packets = _delta_decode(meta.transaction_packets)
         return cls(meta=meta, entries=entries.cumsum(axis=1), crc=stored.crc)
 
 
@@ -158,11 +160,11 @@ def _merge_batch_metadata(metas: Sequence[EventBatch], lengths: Sequence[int]) -
         received_time=last.received_time,
         caught_up_time=last.caught_up_time,
     )
-    _add_runs(whole, metas)
+    _merge_gtid_ranges(whole, metas)
     return whole
 
 
-def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
+def _merge_gtid_ranges(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
     """Add the GTIDs of all `metas` to `whole`, in order and in as few runs as possible."""
     runs = [(run.uuid, run.tag, run.first, run.last) for meta in metas for run in meta.gtid_runs[:]]
     uuid, tag, first, last = runs[0]
@@ -183,16 +185,16 @@ def _rebase_offsets(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
     """
     before = np.cumsum(sizes) - sizes
     counts = np.fromiter(map(len, parts), np.int64, len(parts)) // 4
-    return bytes((_numbers(b"".join(parts)) + before.repeat(counts)).astype("<u4").data)
+    return bytes((_decode_uint32_array(b"".join(parts)) + before.repeat(counts)).astype("<u4").data)
 
 
-def _numbers(encoded: bytes) -> Numbers:
+def _decode_uint32_array(encoded: bytes) -> Numbers:
     return np.frombuffer(encoded, "<u4").astype(np.int64)
 
 
-def _differences(numbers: Numbers, form: str) -> bytes:
+def _delta_encode(numbers: Numbers, form: str) -> bytes:
     return np.diff(numbers, prepend=0).astype(form).tobytes()
 
 
-def _undo_differences(differences: bytes) -> bytes:
+def _delta_decode(differences: bytes) -> bytes:
     return np.frombuffer(differences, "<u4").cumsum(dtype="<u4").tobytes()

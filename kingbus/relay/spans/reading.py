@@ -21,8 +21,8 @@ from kingbus.relay.served_rows import Row
 from kingbus.relay.spans.layout import Layout
 from kingbus.relay.spans.runs import SPAN_BYTES, IndexedRow
 
-NOTES_AT_ONCE: Final = 128
-NEAR_ENTRIES: Final = 8
+SPAN_SUMMARIES_PER_READ: Final = 128
+READ_THROUGH_GAP_ENTRIES: Final = 8
 """A read continues across up to this many entries of other channels, which costs less than a second
 read.
 """
@@ -70,7 +70,7 @@ class SpanReader:
         `visible_index` are used.
         """
         first = max(after_index, join_after) + 1
-        notes = self._database.spans(channel, first, min(limit, NOTES_AT_ONCE))
+        notes = self._database.spans(channel, first, min(limit, SPAN_SUMMARIES_PER_READ))
         notes = [note for note in notes if note.last_index < visible_index]
         if not notes:
             return self._database.batch_rows(channel, after_index + 1, limit), []
@@ -80,11 +80,11 @@ class SpanReader:
             if len(stored) == limit and stored[-1][0] < notes[0].after:
                 return stored, []
             stored = [each for each in stored if each[0] <= notes[0].after]
-        noted = [self._row(notes[0])]
+        noted = [self._build_span_row(notes[0])]
         for note in notes[1:]:
             if note.after != noted[-1].index:
                 break
-            noted.append(self._row(note))
+            noted.append(self._build_span_row(note))
         return stored, noted
 
     def around(self, channel: int, index: int, *, before: int) -> Row | None:
@@ -94,18 +94,18 @@ class SpanReader:
         Returns None unless there is such a span and it ends before the index `before`.
         """
         note = self._database.last_span(channel, index) if index < before else None
-        return self._row(note) if note and index <= note.last_index < before else None
+        return self._build_span_row(note) if note and index <= note.last_index < before else None
 
-    def _row(self, note: Span) -> Row:
+    def _build_span_row(self, note: Span) -> Row:
         return Row(
             note.last_index,
             note.row,
             joined_from=note.first_index if note.first_index < note.last_index else 0,
             is_whole=note.is_whole,
-            contents=partial(self._contents, note.contents),
+            contents=partial(self._decode_contents_summary, note.contents),
         )
 
-    def _contents(self, stored: bytes) -> Contents | None:
+    def _decode_contents_summary(self, stored: bytes) -> Contents | None:
         opened = self._log.open_note(stored) if stored else None
         return None if opened is None else Contents.decode(opened)
 
@@ -149,7 +149,7 @@ class SpanReader:
         Raises CompactedError or StorageErrors.
         """
         wanted = np.array(indexes, np.int64)
-        lasts = wanted[np.flatnonzero(np.diff(wanted, append=1 << 62) > NEAR_ENTRIES)]
+        lasts = wanted[np.flatnonzero(np.diff(wanted, append=1 << 62) > READ_THROUGH_GAP_ENTRIES)]
         entries: list[Entry] = []
         places: list[int] = []
         while len(entries) < len(wanted):

@@ -11,10 +11,10 @@ from itertools import pairwise
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.relay.served_rows import Row
-from kingbus.state.steady_batches import ONE_INTERVAL
+from kingbus.state.steady_batches import SINGLE_GTID_INTERVAL_STRUCT
 
 SPAN_BYTES: Final = 1 << 20
 """Small Raft log entries are merged into one group (a span) until the group has this many bytes,
@@ -35,7 +35,7 @@ IndexedRow = tuple[int, BatchRow]
 """A Raft log entry's index, paired with the database row that describes its binlog events."""
 
 
-def is_small(row: BatchRow) -> bool:
+def is_mergeable_row(row: BatchRow) -> bool:
     """Return whether this batch of events is small and regular enough to be merged with its
     neighbours for reading.
 
@@ -46,11 +46,11 @@ def is_small(row: BatchRow) -> bool:
         and not (row.first_transaction or row.begins_in_transaction or row.gap_before)
         # Check the batch's size against its binlog positions. They disagree if the batch was
         # shortened, or holds part of a large event.
-        and row.bytes == row.end_position - row.start_position + EVENT_AT * row.packets
+        and row.bytes == row.end_position - row.start_position + PACKET_EVENT_OFFSET * row.packets
     )
 
 
-def has_room(size: int, first: int, last: int) -> bool:
+def can_span_grow(size: int, first: int, last: int) -> bool:
     """Return whether a group of merged Raft log entries that has `size` bytes and begins at index
     `first` may grow up to index `last`.
     """
@@ -70,7 +70,7 @@ def continues(before: BatchRow, row: BatchRow) -> bool:
     )
 
 
-def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
+def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
     """Group consecutive small batches of events that can be merged, and yield each group with a
     flag that says whether it is mergeable.
 
@@ -80,9 +80,9 @@ def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool
     size = 0
     for stored, (_, following) in pairwise(rows):
         row = stored[1]
-        joins = not following.begins_in_transaction and is_small(row)
+        joins = not following.begins_in_transaction and is_mergeable_row(row)
         if run and not (
-            joins and has_room(size, run[0][0], stored[0]) and continues(run[-1][1], row)
+            joins and can_span_grow(size, run[0][0], stored[0]) and continues(run[-1][1], row)
         ):
             yield run, True
             run, size = [], 0
@@ -95,13 +95,13 @@ def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool
         yield run, True
 
 
-def joined_rows(rows: Sequence[IndexedRow], after: int) -> list[Row]:
+def merge_rows_into_spans(rows: Sequence[IndexedRow], after: int) -> list[Row]:
     """Convert the database's metadata of batches of events to `Row` objects, merging small batches
     after the Raft log index `after` where possible.
     """
     alone = sum(index <= after for index, _ in rows[:-1])
     found = [Row(*each) for each in rows[:alone]]
-    for run, _ in runs_of(rows[alone:]):
+    for run, _ in group_mergeable_rows(rows[alone:]):
         if len(run) == 1:
             found.append(Row(*run[0]))
         else:
@@ -121,19 +121,19 @@ def join(rows: Sequence[BatchRow]) -> BatchRow:
         start_position=start,
         end_position=end,
         packets=packets,
-        gtids=_union([row.gtids for row in rows]).encode(),
-        bytes=end - start + EVENT_AT * packets,
+        gtids=_union_encoded_gtid_sets([row.gtids for row in rows]).encode(),
+        bytes=end - start + PACKET_EVENT_OFFSET * packets,
     )
 
 
-def _union(encoded: Sequence[bytes]) -> GtidSet:
+def _union_encoded_gtid_sets(encoded: Sequence[bytes]) -> GtidSet:
     """Return the union of encoded GTID sets, without decoding them if they are consecutive single
     intervals.
     """
     found = GtidSet()
-    if set(map(len, encoded)) == {ONE_INTERVAL.size}:
+    if set(map(len, encoded)) == {SINGLE_GTID_INTERVAL_STRUCT.size}:
         counts, uuids, intervals, starts, stops = zip(
-            *ONE_INTERVAL.iter_unpack(b"".join(encoded)), strict=True
+            *SINGLE_GTID_INTERVAL_STRUCT.iter_unpack(b"".join(encoded)), strict=True
         )
         if {*counts, *intervals} == {1} and len(set(uuids)) == 1 and starts[1:] == stops[:-1]:
             found.add(uuids[0], "", starts[0], stops[-1] - 1)

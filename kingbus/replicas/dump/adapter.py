@@ -2,20 +2,22 @@
 
 import numpy as np
 
-from kingbus.binlog.mariadb_compat import replacement, types_to_change
+from kingbus.binlog.mariadb_compat import replacement, unsupported_event_types
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
 from kingbus.replicas.dump.request import DumpRequest
 
 
-class Adapter:
+class MariadbEventAdapter:
     """Replaces or omits the MariaDB events that one dump's client does not understand. The object
     keeps state, because an omitted event may continue in the next batch of packets.
     """
 
     def __init__(self, request: DumpRequest) -> None:
         self._capability = request.mariadb_capability
-        self._to_change = types_to_change(self._capability, annotate=request.wants_annotations)
+        self._to_change = unsupported_event_types(
+            self._capability, annotate=request.wants_annotations
+        )
         self._leaves_out = False
         """Whether the event that continues in the next batch is left out."""
 

@@ -18,31 +18,31 @@ from typing import Final
 
 import trio
 
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.filtering.outbox import NoEventThereError, UnfilterableError
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.ended_log import EndedLog
+from kingbus.relay.ended_log import PointInTimeLog
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
-    InstallingError,
     PacketFile,
     PurgedWhileReadingError,
-    Readable,
+    ReadableBinlog,
     Row,
+    SnapshotInstallingError,
 )
 from kingbus.replicas.dump.filtered_output import FilteredOutput
 from kingbus.replicas.dump.made_events import GeneratedEvent, Piece
-from kingbus.replicas.dump.mariadb_start import ends_of
+from kingbus.replicas.dump.mariadb_start import last_sequence_by_server
 from kingbus.replicas.dump.next_packets import NextPackets
-from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS, DumpSink, Output
+from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS, DumpOutput, DumpSink
 from kingbus.replicas.dump.request import (
-    ALL_SENT,
-    FINISHED_FILE,
-    SENDING,
+    STATE_ALL_SENT,
+    STATE_FINISHED_FILE,
+    STATE_SENDING,
     DumpProgress,
     DumpRefusedError,
     DumpRequest,
@@ -58,7 +58,11 @@ from kingbus.replicas.dump.start_search import (
     ServedIdentity,
     StartSearch,
 )
-from kingbus.replicas.dump.transaction_bounds import end_after, start_around, unfilterable
+from kingbus.replicas.dump.transaction_bounds import (
+    find_transaction_end,
+    find_transaction_start,
+    unfilterable,
+)
 from kingbus.state.changes import VisibleEnd
 
 ROWS: Final = 256
@@ -82,7 +86,7 @@ HEARTBEAT_SECONDS_MIN: Final = 0.001
 
 
 async def run_dump(
-    relay: Readable,
+    relay: ReadableBinlog,
     request: DumpRequest,
     *,
     sink: DumpSink,
@@ -107,7 +111,7 @@ async def run_dump(
     start = StartSearch(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
     )
-    with _reading(relay, start.session):
+    with _translate_log_errors(relay, start.session):
         begin = await start.wait(catch_up, catch_up_seconds_max)
         if begin is not None:
             dump = _Dump(relay, request, start.session, sink=sink, progress=progress, sender=sender)
@@ -115,13 +119,13 @@ async def run_dump(
             await dump.follow()
 
 
-def _log_ending_at(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
+def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -> ReadableBinlog:
     """Return a view of the log that stops at `end`. Raises DumpRefusedError if `end` is purged."""
 
-    def reached() -> None:
+    def mark_end_reached() -> None:
         progress.is_outside_log = True
 
-    log = EndedLog(relay, end, reached=reached)
+    log = PointInTimeLog(relay, end, reached=mark_end_reached)
     if log.state.file(end.ordinal) is None:
         text = f"{end.file}, with which the log of this recovery ends, is purged"
         raise refused(errors.fatal_dump_error(text))
@@ -129,7 +133,7 @@ def _log_ending_at(end: LogEnd, relay: Readable, progress: DumpProgress) -> Read
 
 
 @contextmanager
-def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
+def _translate_log_errors(relay: ReadableBinlog, session: DumpSession) -> Iterator[None]:
     """Read the log in this context, and translate the log's exceptions into MySQL errors."""
     try:
         with relay.reading():
@@ -137,11 +141,11 @@ def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
     except PurgedWhileReadingError:
         raise session.purged() from None
     except NoEventThereError:
-        raise session.inside_event() from None
-    except InstallingError:
-        raise refused(errors.installing_snapshot()) from None
+        raise session.build_inside_event_error() from None
+    except SnapshotInstallingError:
+        raise refused(errors.installing_snapshot_error()) from None
     except ChannelRemovedError as error:
-        raise refused(errors.channel_removed(str(error))) from None
+        raise refused(errors.channel_removed_error(str(error))) from None
 
 
 class _Dump:
@@ -149,7 +153,7 @@ class _Dump:
 
     def __init__(
         self,
-        relay: Readable,
+        relay: ReadableBinlog,
         request: DumpRequest,
         session: DumpSession,
         *,
@@ -165,7 +169,7 @@ class _Dump:
         self._sender = sender
         self._relay = relay
         self._request = request
-        self._out = Output(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
+        self._out = DumpOutput(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
         self._filtered: FilteredOutput | None = None
         if request.tables is not None:
             self._out = self._filtered = FilteredOutput(
@@ -211,8 +215,8 @@ class _Dump:
             self._filtered.note_file()
             self._filtered.start_at(begin.position)
         self._index, self._packet = file.first_index, 0
-        if begin.position > FIRST_POSITION:
-            await self._find(begin)
+        if begin.position > FIRST_EVENT_POSITION:
+            await self._seek_start_position(begin)
         elif self.session.needs_first_transaction:
             await self._record_first_transaction(file)
         self._progress.file, self._progress.position = file.served_name, begin.position
@@ -226,14 +230,14 @@ class _Dump:
             if row.row.file != file.ordinal:
                 return
             if row.row.first_transaction < row.row.packets:
-                batch = await self._batch(row)
+                batch = await self._read_batch_cached(row)
                 first = batch.transaction_before(row.row.first_transaction + 1)
                 assert first is not None
                 self.session.record_first_transaction(first)
                 return
 
-    async def _find(self, begin: DumpStart) -> None:
-        row = await self._row_at(begin)
+    async def _seek_start_position(self, begin: DumpStart) -> None:
+        row = await self._find_start_row(begin)
         if row is None:
             if begin.file.cut_position and self.session.is_unpurged_in(self._relay.state):
                 # No events are stored between the purged part of the file and the requested
@@ -241,7 +245,7 @@ class _Dump:
                 return
             raise self.session.purged()
         if self._filtered is not None and (
-            start := await start_around(self._relay, begin.file, row, begin.position)
+            start := await find_transaction_start(self._relay, begin.file, row, begin.position)
         ):
             # Start at the transaction's beginning: the filter needs all of it to judge the
             # remainder.
@@ -251,13 +255,13 @@ class _Dump:
         if begin.position > row.row.end_position:
             # The requested position follows a gap in the file, and no later event is readable yet.
             return
-        packet = (await self._batch(row)).packet_at(begin.position)
+        packet = (await self._read_batch_cached(row)).find_packet_at_position(begin.position)
         if packet is not None:
             self._packet = packet
         elif begin.position < row.row.end_position:
-            raise self.session.inside_event()
+            raise self.session.build_inside_event_error()
 
-    async def _row_at(self, begin: DumpStart) -> Row | None:
+    async def _find_start_row(self, begin: DumpStart) -> Row | None:
         """Find the index row with the start position, and send heartbeats during the search."""
         found: Row | None = None
         failure: Exception | None = None
@@ -274,7 +278,7 @@ class _Dump:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(find)
             while not ended.is_set():
-                with trio.move_on_at(self.beats_at):
+                with trio.move_on_at(self.next_heartbeat_time):
                     await ended.wait()
                 if ended.is_set():
                     break
@@ -299,7 +303,7 @@ class _Dump:
             visible = self._relay.state.visible
             join_after = max(self._index, self._alone_until)
             rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
-            self.session.leave_out(self._relay.state.given_up)
+            self.session.exclude_shadow_tables(self._relay.state.given_up)
             moved = False
             for row in rows:
                 if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
@@ -307,7 +311,9 @@ class _Dump:
                     if last is not None:
                         await self._out.send([last])
                         return
-                if row.joined_from and self.session.may_end_in(row, is_new=self._is_new(row)):
+                if row.joined_from and self.session.may_end_in_row(
+                    row, is_new=self._was_added_during_dump(row)
+                ):
                     # The dump may end inside this group of Raft log entries. Read the entries one
                     # at a time, so that the replica gets every transaction up to that point.
                     self._alone_until, moved = row.index, True
@@ -329,18 +335,18 @@ class _Dump:
             await self._out.send(self.session.at_end(visible))
             # Take the position from the session, because the file may end in a gap.
             self._progress.position = self.session.position
-            self._progress.state, self._progress.unsent_time = ALL_SENT, 0
+            self._progress.state, self._progress.unsent_time = STATE_ALL_SENT, 0
             if self._request.non_blocking:
                 return
-            await self._wait_beyond(visible)
-            self._progress.state = SENDING
+            await self._wait_for_new_events(visible)
+            self._progress.state = STATE_SENDING
 
     def _check_not_purged(self) -> None:
         """Raise if something that the dump has yet to send is purged."""
         if not self.session.is_unpurged_in(self._relay.state):
             raise self.session.purged()
 
-    def _is_new(self, row: Row) -> bool:
+    def _was_added_during_dump(self, row: Row) -> bool:
         """Return whether the row of the log's index covers events that arrived after the dump
         began.
         """
@@ -358,32 +364,36 @@ class _Dump:
         if file is None or not session.is_unpurged_in(state):
             raise session.purged()
         if file.ordinal != session.file:
-            await self._enter(file, state.file(session.file), row)
-        self._progress.state = SENDING
+            await self._enter_next_file(file, state.file(session.file), row)
+        self._progress.state = STATE_SENDING
         while (domain := session.unknown_domain_in(row)) is not None:
             await self._out.flush()
-            session.check_domain(domain, ends_of(domain, self._relay.state.executed))
-        refusal = session.skipping_refusal(row, is_new=self._is_new(row))
+            session.check_domain(
+                domain, last_sequence_by_server(domain, self._relay.state.executed)
+            )
+        refusal = session.error_for_same_server_id(row, is_new=self._was_added_during_dump(row))
         if refusal is not None:
             await self._out.flush()
             raise refusal
-        if session.needs_order(row):
-            session.note_order(row, await self._batch(row))
+        if session.needs_transaction_order(row):
+            session.record_transaction_order(row, await self._read_batch_cached(row))
         if not session.skips(row, first, file):
-            await self._pace.give_way(row.row.bytes)
+            await self._pace.yield_to_commits(row.row.bytes)
             if self._out.takes_files and session.is_whole(row, first, file):
                 await self._send_whole_row(row, file)
             else:
-                batch = await self._batch(row)
+                batch = await self._read_batch_cached(row)
                 try:
-                    await self._send(session.pieces(row, batch, first, file, state), batch, row)
+                    await self._send_batch_pieces(
+                        session.pieces(row, batch, first, file, state), batch, row
+                    )
                 except UnfilterableError as error:
-                    raise await self._unfilterable(error, row, batch) from None
+                    raise await self._build_unfilterable_error(error, row, batch) from None
         self._index, self._packet = row.index, row.row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
 
-    async def _unfilterable(
+    async def _build_unfilterable_error(
         self, error: UnfilterableError, row: Row, batch: ServedBatch
     ) -> DumpRefusedError:
         """Build the error that names the transaction that the table filter cannot handle."""
@@ -394,20 +404,20 @@ class _Dump:
             error,
             batch.transaction_before(packet + 1) or self._progress.last_transaction,
             self._filtered.file_name,
-            await end_after(self._relay, row, packet),
+            await find_transaction_end(self._relay, row, packet),
             by_gtid=self._request.kind == "gtid",
         )
 
-    async def _enter(self, file: FileRow, left: FileRow | None, row: Row) -> None:
+    async def _enter_next_file(self, file: FileRow, left: FileRow | None, row: Row) -> None:
         """Move the dump on to the next binlog file, which starts with `row`."""
         session = self.session
-        self._progress.state = FINISHED_FILE
+        self._progress.state = STATE_FINISHED_FILE
         session.note_file(file, self._relay.state)
         refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
         if refusal is not None:
             await self._out.flush()
             raise refusal
-        description = (await self._batch(row)).event(0)
+        description = (await self._read_batch_cached(row)).event(0)
         self._out.add(session.enter(file, left=left, format_description=description))
         if self._filtered is not None:
             self._filtered.note_file()
@@ -429,22 +439,26 @@ class _Dump:
             out.add(session.beats(beats))
             beats = 0
         packets: PacketFile | None = None
-        if out.next_sequence == row.row.first_sequence and not self._has_read(row):
+        if out.next_sequence == row.row.first_sequence and not self._is_batch_cached(row):
             # Send directly from the file only if the events have checksums. Otherwise nobody would
             # notice damage to bytes that the relay does not read.
             packets = self._relay.stored(row) if file.start.checksum_algorithm else None
         if packets is None or not await out.send_from_file(
             packets, row.row.packets, self._relay.in_thread
         ):
-            batch = await self._batch(row)
-            await self._send(session.pieces_with_beats(row, batch, beats), batch, row)
+            batch = await self._read_batch_cached(row)
+            await self._send_batch_pieces(
+                session.parts_with_heartbeats(row, batch, beats), batch, row
+            )
             return
-        session.pass_whole(row)
+        session.advance_past_row(row)
         if row.row.HasField("last_gtid"):
             gtid = row.row.last_gtid
             self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
 
-    async def _send(self, pieces: Sequence[Piece], batch: ServedBatch, row: Row) -> None:
+    async def _send_batch_pieces(
+        self, pieces: Sequence[Piece], batch: ServedBatch, row: Row
+    ) -> None:
         """Send the selected stored packets and generated events for one batch of the log, and
         update the dump's progress. `row` is the index row at which the batch ends.
         """
@@ -481,11 +495,11 @@ class _Dump:
         ends_transaction = bool(meta.visible_transactions) or meta.closes_transaction
         return meta.visible_packets if ends_transaction else 0
 
-    def _has_read(self, row: Row) -> bool:
+    def _is_batch_cached(self, row: Row) -> bool:
         return self._read is not None and self._read[0] == (row.first, row.index)
 
-    async def _batch(self, row: Row) -> ServedBatch:
-        if self._read is None or not self._has_read(row):
+    async def _read_batch_cached(self, row: Row) -> ServedBatch:
+        if self._read is None or not self._is_batch_cached(row):
             # Free the old batch before reading the next batch, to limit memory use.
             self._read = None
             self._read = (row.first, row.index), await self._relay.read_batch(row)
@@ -494,7 +508,7 @@ class _Dump:
     # -- waiting ----------------------------------------------------------------------------
 
     @property
-    def beat_period(self) -> float:
+    def heartbeat_interval(self) -> float:
         """The seconds between heartbeats; shorter while an acknowledgement has yet to be
         requested.
         """
@@ -502,32 +516,36 @@ class _Dump:
         return min(period, ACK_REQUEST_SECONDS) if self._out.owes_request else period
 
     @property
-    def beats_at(self) -> float:
+    def next_heartbeat_time(self) -> float:
         """The time at which the next heartbeat is due, one period after the last packet."""
-        return self._out.sent_at + self.beat_period if self.session.may_beat else math.inf
+        return (
+            self._out.sent_at + self.heartbeat_interval
+            if self.session.can_send_heartbeat
+            else math.inf
+        )
 
     async def _keep_alive(self) -> None:
         """Send a heartbeat while many events are skipped, so that the source does not seem dead."""
-        if self.session.is_skipping and trio.current_time() >= self.beats_at:
+        if self.session.is_skipping and trio.current_time() >= self.next_heartbeat_time:
             await self._send_heartbeat()
 
     async def _send_heartbeat(self) -> None:
         self._out.add_heartbeat(self.session.heartbeat())
         await self._out.flush()
 
-    async def _wait_beyond(self, visible: VisibleEnd) -> None:
+    async def _wait_for_new_events(self, visible: VisibleEnd) -> None:
         """Wait until the log grows beyond `visible`, or until the shared sender hands the dump
         back.
         """
         if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
-            self.session.leave_out(self._relay.state.given_up)
+            self.session.exclude_shadow_tables(self._relay.state.given_up)
             await self._sender.wait(self, asks=self._out.marks)
             await self._out.finish()
             return
         while True:
-            with trio.move_on_at(self.beats_at) as until_heartbeat:
-                await self._relay.wait_beyond(visible)
+            with trio.move_on_at(self.next_heartbeat_time) as until_heartbeat:
+                await self._relay.wait_for_new_events(visible)
             if not until_heartbeat.cancelled_caught:
                 return
             await self._send_heartbeat()
@@ -541,13 +559,13 @@ class _Dump:
         if self._sender is None or self._request.non_blocking or not self._out.sends_at_once:
             return False
         has_all = (self._index, self._packet) == (visible.index, visible.packets)
-        return has_all and self.session.takes_all_after(visible)
+        return has_all and self.session.can_use_shared_packets(visible)
 
     def beat(self) -> bool:
         """Send a heartbeat without waiting, for the shared sender. See
         `shared_sender.WaitingDump`.
         """
-        return self._out.beat_at_once(self.session.heartbeat())
+        return self._out.send_heartbeat_nowait(self.session.heartbeat())
 
     def take(self, packets: NextPackets) -> bool:
         """Send new packets without waiting, for the shared sender. See
@@ -561,7 +579,9 @@ class _Dump:
         self._index, self._packet = end.index, end.packets
         progress.position = end.position
         progress.last_transaction = packets.last_transaction or progress.last_transaction
-        if not out.send_at_once(taken, may_ask_later=out.marks and self.session.may_beat_early):
-            progress.state, progress.unsent_time = SENDING, packets.last_event_time
+        if not out.send_at_once(
+            taken, may_ask_later=out.marks and self.session.may_send_extra_heartbeat
+        ):
+            progress.state, progress.unsent_time = STATE_SENDING, packets.last_event_time
             return False
         return True

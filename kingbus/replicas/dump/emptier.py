@@ -14,19 +14,19 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.binlog.mariadb import as_begin
+from kingbus.binlog.mariadb import as_ordinary_gtid_event
 from kingbus.filtering import kinds
-from kingbus.filtering.event_filter import COMMIT, SUPPRESS_USE
+from kingbus.filtering.event_filter import COMMIT_QUERY_BODY, SUPPRESS_USE_FLAG_BYTES
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
 
 _IS_OUTSIDE_TRANSACTION: Final = np.isin(
-    np.frombuffer(kinds.OF_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
+    np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
 )
 """For each event type, whether such an event can follow a transaction without being part of it."""
 
 
-class Emptier:
+class TransactionEmptier:
     """Replaces chosen transactions of one dump with empty transactions.
 
     The emptier must see every batch of the dump, since a transaction may continue in the next
@@ -74,9 +74,9 @@ def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[Ge
     """
     gtid, crc_bytes = batch.event(packet), CRC_BYTES * crc
     header, end = EventHeader.decode(gtid), batch.position_of(packet)
-    begin = as_begin(bytes(gtid[: len(gtid) - crc_bytes]))[HEADER_BYTES:]
+    begin = as_ordinary_gtid_event(bytes(gtid[: len(gtid) - crc_bytes]))[HEADER_BYTES:]
     made = []
-    for type_, body in ((EventType.GTID_MARIADB, begin), (EventType.QUERY, COMMIT)):
+    for type_, body in ((EventType.GTID_MARIADB, begin), (EventType.QUERY, COMMIT_QUERY_BODY)):
         end += HEADER_BYTES + len(body) + crc_bytes
         event = build_event(
             type_,
@@ -85,7 +85,7 @@ def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[Ge
             crc=crc,
             timestamp=header.timestamp,
             log_pos=end,
-            flags=int.from_bytes(SUPPRESS_USE, "little"),
+            flags=int.from_bytes(SUPPRESS_USE_FLAG_BYTES, "little"),
         )
         made.append(GeneratedEvent(event=event))
     return made

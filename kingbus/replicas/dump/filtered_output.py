@@ -15,33 +15,33 @@ import trio
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
-from kingbus.binlog.header import EVENT_TYPE_AT, FIRST_POSITION, EventHeader
-from kingbus.filtering.outbox import Overrun, Packets, filler
-from kingbus.filtering.row_runs import EVENT_AT
-from kingbus.filtering.stream import FilteredStream, Pause, UnknownTriggers, UnknownXid
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
+from kingbus.filtering.outbox import Packets, PositionOverrun, build_filler_event
+from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET
+from kingbus.filtering.stream import FilteredStream, Pause, TriggerLookupRequest, XidLookupRequest
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable
-from kingbus.replicas.dump.adapter import Adapter
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.replicas.dump.adapter import MariadbEventAdapter
 from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
-from kingbus.replicas.dump.output import DumpSink, Output
-from kingbus.replicas.dump.prepared_search import PreparedSearch
+from kingbus.replicas.dump.output import DumpOutput, DumpSink
+from kingbus.replicas.dump.prepared_search import XaPrepareSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.trigger_search import side_effects_before
+from kingbus.replicas.dump.trigger_search import find_views_and_triggers
 
-MARK_BYTES: Final = 64 << 20
+HEARTBEAT_SPACING_BYTES: Final = 64 << 20
 """Inside a transaction, clients other than servers get heartbeats only at positions that are
 multiples of this size. Debezium resumes by counting events, heartbeats included, so every dump must
 send the same heartbeats.
 """
-_HOLD_SECONDS: Final = 2.0
+_TRIGGER_SEARCH_HOLD_SECONDS: Final = 2.0
 """How long the start of a transaction is held back while the earlier log is searched for triggers.
 The result of the search may be that the transaction is refused.
 """
 
 
-class FilteredOutput(Output):
+class FilteredOutput(DumpOutput):
     """Sends only the events of the user's tables. Call `note_file` at the start of each file."""
 
     def __init__(
@@ -52,7 +52,7 @@ class FilteredOutput(Output):
         gather_bytes: int,
         request: DumpRequest,
         session: DumpSession,
-        relay: Readable,
+        relay: ReadableBinlog,
     ) -> None:
         super().__init__(sink, progress, gather_bytes=gather_bytes, marks=request.semi_sync)
         assert request.tables is not None
@@ -64,8 +64,10 @@ class FilteredOutput(Output):
         self._file = 0  # This is the ordinal number of the binlog file that is being sent.
         self._tables = request.tables
         self._relay = relay
-        self._adapter = Adapter(request)
-        self._position = FIRST_POSITION  # This is the binlog position that the client has reached.
+        self._adapter = MariadbEventAdapter(request)
+        self._position = (
+            FIRST_EVENT_POSITION  # This is the binlog position that the client has reached.
+        )
         self._is_in_event = False
 
     @property
@@ -87,16 +89,16 @@ class FilteredOutput(Output):
         """
         out = self.stream.out
         for made in events:
-            if out.has_grown and made.event[EVENT_TYPE_AT] in HEARTBEAT_TYPES:
+            if out.has_grown and made.event[EVENT_TYPE_OFFSET] in HEARTBEAT_TYPES:
                 self._reset_replica_position(self._position)
                 out.has_grown = False
-            elif made.event[EVENT_TYPE_AT] == EventType.ROTATE:
+            elif made.event[EVENT_TYPE_OFFSET] == EventType.ROTATE:
                 out.has_grown = False
             super().add([made])
 
     def _reset_replica_position(self, position: int) -> None:
         if self._request.is_server:
-            super().add(self._names.start_again(position))
+            super().add(self._names.build_position_reset(position))
 
     def note_file(self) -> None:
         """Switch to the binlog file that the session has just begun, for all following packets."""
@@ -109,8 +111,8 @@ class FilteredOutput(Output):
         out.crc_bytes = CRC_BYTES if self._names.crc else 0
         out.is_for_mysql = request.is_server and not self._names.is_mariadb
         out.stamps = request.is_server and request.kind == "position"
-        out.pads = out.is_for_mysql and request.counts_lengths
-        self.start_at(FIRST_POSITION)
+        out.pads = out.is_for_mysql and request.sums_event_lengths
+        self.start_at(FIRST_EVENT_POSITION)
 
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
@@ -121,11 +123,15 @@ class FilteredOutput(Output):
         """
         mark = None
         if self._request.heartbeat_period_s and not self._request.is_server:
-            mark = _marked_event(batch, first, last)
+            mark = _find_heartbeat_packet(batch, first, last)
         if mark is not None:
             await self._filter(batch, first, mark, ask=False)
             first, is_sent = mark, self.stream.position > self.stream.out.start
-            if is_sent and self.stream.is_in_transaction and self._names.may_beat(self._position):
+            if (
+                is_sent
+                and self.stream.is_in_transaction
+                and self._names.can_send_heartbeat(self._position)
+            ):
                 await self.send([self._names.heartbeat(self._position)])
         await self._filter(batch, first, last, ask=ask)
 
@@ -145,11 +151,11 @@ class FilteredOutput(Output):
         while step is not None:
             if isinstance(step, Packets):
                 await self._send_packets(step, ask=step.end == asked)
-            elif isinstance(step, Overrun):
+            elif isinstance(step, PositionOverrun):
                 self._reset_replica_position(step.position)
-            elif isinstance(step, UnknownXid):
-                await self._look_up(step)
-            elif isinstance(step, UnknownTriggers):
+            elif isinstance(step, XidLookupRequest):
+                await self._look_up_xa_prepare(step)
+            elif isinstance(step, TriggerLookupRequest):
                 await self._look_up_triggers(step)
             else:
                 await self._pause()
@@ -163,12 +169,12 @@ class FilteredOutput(Output):
         await self._keep_alive()
         await trio.lowlevel.checkpoint()
 
-    def _earlier_log(self) -> Readable:
+    def _open_earlier_log(self) -> ReadableBinlog:
         second = self._request.second_reader
         return self._relay if second is None else second()
 
-    async def _look_up_triggers(self, unknown: UnknownTriggers) -> None:
-        held_until = trio.current_time() + _HOLD_SECONDS
+    async def _look_up_triggers(self, unknown: TriggerLookupRequest) -> None:
+        held_until = trio.current_time() + _TRIGGER_SEARCH_HOLD_SECONDS
 
         async def pause() -> None:
             # Send the held-back events now, because a heartbeat must not overtake them.
@@ -181,10 +187,12 @@ class FilteredOutput(Output):
             await self._pause()
 
         end = self._file, unknown.position
-        unknown.statements.side_effects = await side_effects_before(self._earlier_log(), end, pause)
+        unknown.statements.side_effects = await find_views_and_triggers(
+            self._open_earlier_log(), end, pause
+        )
 
-    async def _look_up(self, unknown: UnknownXid) -> None:
-        search = PreparedSearch(self._earlier_log(), self._tables, unknown.xid, self._pause)
+    async def _look_up_xa_prepare(self, unknown: XidLookupRequest) -> None:
+        search = XaPrepareSearch(self._open_earlier_log(), self._tables, unknown.xid, self._pause)
         emptied = await search.was_emptied(self._session.file, unknown.position)
         self.stream.emptied[unknown.xid] = emptied
 
@@ -219,17 +227,19 @@ class FilteredOutput(Output):
         if request.is_server and not self._gathered and self.stream.is_in_transaction:
             if out.is_for_mysql and not out.stamps:
                 # MySQL would turn a heartbeat into a ROTATE, in the middle of the transaction.
-                event = filler(0, self._position, server_id=self._session.server_id, crc=made.crc)
+                event = build_filler_event(
+                    0, self._position, server_id=self._session.server_id, crc=made.crc
+                )
                 super().add([GeneratedEvent(event=event)])
                 out.has_grown = True
-            elif made.may_beat(self._position) and not out.has_grown:
+            elif made.can_send_heartbeat(self._position) and not out.has_grown:
                 super().add([made.heartbeat(self._position)])
-        elif self.stream.is_before_transaction and made.may_beat(self._position):
+        elif self.stream.is_before_transaction and made.can_send_heartbeat(self._position):
             self.add([made.heartbeat(self._position)])
         await self.flush()
 
 
-def _marked_event(batch: ServedBatch, first: int, last: int) -> int | None:
+def _find_heartbeat_packet(batch: ServedBatch, first: int, last: int) -> int | None:
     """Return the first packet of the event that crosses a multiple of MARK_BYTES in the file, or
     None. CDC clients get a heartbeat before such an event, so that their heartbeats are at the same
     positions in every dump.
@@ -238,7 +248,9 @@ def _marked_event(batch: ServedBatch, first: int, last: int) -> int | None:
     if not len(packets):
         return None
     start = batch.position_of(packets[0])
-    mark = start + -start % MARK_BYTES
+    mark = start + -start % HEARTBEAT_SPACING_BYTES
     packet = packets[bisect_right(packets, mark, key=batch.position_of) - 1]
-    size = EventHeader.decode(batch.packets[int(batch.offsets[packet]) + EVENT_AT :]).size
+    size = EventHeader.decode(
+        batch.packets[int(batch.offsets[packet]) + PACKET_EVENT_OFFSET :]
+    ).size
     return packet if batch.position_of(packet) + size > mark else None

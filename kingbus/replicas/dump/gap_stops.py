@@ -14,13 +14,13 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.state.gaps import missing_before
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_SET_CHARS_MAX: Final = 250
+_QUOTED_GTID_SET_CHARS_MAX: Final = 250
 """The longest GTID set that an error quotes. A replica shows only 512 characters of an error."""
 
 
-def refusal_before(
+def error_for_gap_before_file(
     file: FileRow, had: SkippedGtids | None, *, may_be_stale: bool = False
 ) -> DumpRefusedError | None:
     """Return the error for a replica that lacks the transactions of a gap before `file`, or None.
@@ -33,14 +33,14 @@ def refusal_before(
     if not missing or (had is not None and had.contains(missing)):
         return None
     if may_be_stale:
-        return refused(errors.gap_ahead())
+        return refused(errors.new_gap_reconnect_error())
     if isinstance(had, GtidSet):
         missing = missing.subtract(had)
-    named = plain(str(missing), _SET_CHARS_MAX)
-    return refused(errors.gap_reached(named, file.served_name, by_position=had is None))
+    named = escape_and_truncate(str(missing), _QUOTED_GTID_SET_CHARS_MAX)
+    return refused(errors.gap_reached_error(named, file.served_name, by_position=had is None))
 
 
-def refusal_at_gap(
+def error_for_start_at_gap(
     request: DumpRequest, had: ReplicaGtids | None, file: FileRow, state: ServedState
 ) -> DumpRefusedError | None:
     """Return the gap error for a dump that would start in `file` directly before a gap, or None."""
@@ -52,10 +52,10 @@ def refusal_at_gap(
     else:
         before = GtidSet.decode(state.previous_gtids(following))
         is_there = had.contains(before.subtract(missing_before(following)))
-    return refusal_before(following, had) if is_there else None
+    return error_for_gap_before_file(following, had) if is_there else None
 
 
-def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
+def error_for_file_in_gap(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
     """Return the gap error if the requested file is missing because it lies in a gap, or None.
 
     A replica asks for such a file because the ROTATE event right before the gap names it.
@@ -65,10 +65,10 @@ def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefuse
         # file.
         if not following.missing_before or following.name < _next_file_name(file.name):
             continue
-        served = state.served_name_after(file, _next_file_name(file.name))
+        served = state.get_next_served_file_name(file, _next_file_name(file.name))
         shown = request.rising_names().after(file, served) if request.rising_names else served
         if request.file_name in {served, shown}:
-            return refusal_before(following, None)
+            return error_for_gap_before_file(following, None)
     return None
 
 

@@ -19,13 +19,13 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.source_reports import SourceReport
 
-CLOCK_SECONDS: Final = 2
+CLOCK_TOLERANCE_SECONDS: Final = 2
 """The tolerance for comparing the source's clock with event times, which are both rounded down to
 seconds.
 """
 
 
-class Prospect(Enum):
+class ArrivalForecast(Enum):
     """Whether the relay will receive the transactions that a replica has in advance of the
     relay.
     """
@@ -40,7 +40,7 @@ class Prospect(Enum):
     NEVER = auto()
 
 
-def _is_beyond(coming: GtidSet, executed: GtidSet) -> bool:
+def _has_unreceived_gtids(coming: GtidSet, executed: GtidSet) -> bool:
     """Return whether the relay has yet to receive some GTIDs of `coming`.
 
     For MariaDB only the ends of the domains are compared, because the source's set also has
@@ -50,7 +50,7 @@ def _is_beyond(coming: GtidSet, executed: GtidSet) -> bool:
     return not (Position.of(executed).covers(ends) if ends.last else executed.contains(coming))
 
 
-class HeadStart:
+class AheadReplicaTracker:
     """Tracks a replica that is ahead of the relay.
 
     The replica connected at the time `arrived`, on trio's clock, when the log was in `state`.
@@ -69,14 +69,16 @@ class HeadStart:
         self._epoch = None if is_restored else state.files[-1].epoch
         self._was_coming = False
 
-    def note_clock(self, report: SourceReport) -> None:
+    def record_source_clock(self, report: SourceReport) -> None:
         """Convert the replica's arrival time to the source's clock, using the first report with a
         clock.
         """
         if self.arrived_at_source is None and report.clock is not None:
             self.arrived_at_source = report.clock - (report.asked_at - self.arrived)
 
-    def prospect(self, extra: GtidSet | None, report: SourceReport, state: ServedState) -> Prospect:
+    def forecast_arrival(
+        self, extra: GtidSet | None, report: SourceReport, state: ServedState
+    ) -> ArrivalForecast:
         """Decide from a report about the source whether the replica's extra transactions will
         arrive.
 
@@ -84,30 +86,36 @@ class HeadStart:
         position. A source that falls silent has not lost anything yet, so the replica goes on
         waiting.
         """
-        self.note_clock(report)
-        found = self._by_report(extra, report, state)
-        self._was_coming |= found is Prospect.COMING
-        return Prospect.COMING if found is Prospect.UNKNOWN and self._was_coming else found
+        self.record_source_clock(report)
+        found = self._forecast_from_report(extra, report, state)
+        self._was_coming |= found is ArrivalForecast.COMING
+        return (
+            ArrivalForecast.COMING
+            if found is ArrivalForecast.UNKNOWN and self._was_coming
+            else found
+        )
 
-    def _by_report(
+    def _forecast_from_report(
         self, extra: GtidSet | None, report: SourceReport, state: ServedState
-    ) -> Prospect:
+    ) -> ArrivalForecast:
         if not report.has_source:
-            return Prospect.NEVER
+            return ArrivalForecast.NEVER
         if extra is not None and report.coming is not None:
-            return Prospect.COMING if report.coming.contains(extra) else Prospect.NEVER
-        if report.coming is not None and _is_beyond(report.coming, state.executed):
-            return Prospect.COMING
+            return (
+                ArrivalForecast.COMING if report.coming.contains(extra) else ArrivalForecast.NEVER
+            )
+        if report.coming is not None and _has_unreceived_gtids(report.coming, state.executed):
+            return ArrivalForecast.COMING
         # Without GTID sets to compare, wait until the receiver is past the replica's time of
         # arrival.
         if self.is_later(state.files[-1].last_time):
-            return Prospect.NEVER
+            return ArrivalForecast.NEVER
         quiet = report.quiet_seconds
         if quiet is not None and report.asked_at - quiet > self.arrived:
-            return Prospect.NEVER
-        return Prospect.PENDING if report.is_receiving else Prospect.UNKNOWN
+            return ArrivalForecast.NEVER
+        return ArrivalForecast.PENDING if report.is_receiving else ArrivalForecast.UNKNOWN
 
-    def is_assured(self, state: ServedState) -> bool:
+    def is_confirmed_by_source(self, state: ServedState) -> bool:
         """Return whether the source had the replica's transactions and has stayed connected since.
 
         Otherwise the source may have lost them meanwhile, and written others under the same GTIDs.
@@ -118,7 +126,10 @@ class HeadStart:
         """Return whether an event with this timestamp was certainly written after the replica
         connected.
         """
-        return self.arrived_at_source is not None and time > self.arrived_at_source + CLOCK_SECONDS
+        return (
+            self.arrived_at_source is not None
+            and time > self.arrived_at_source + CLOCK_TOLERANCE_SECONDS
+        )
 
     def is_of_other_source(self, file: FileRow) -> bool:
         """Return whether `file` belongs to another source than the one at the replica's arrival."""

@@ -17,14 +17,14 @@ from kingbus.binlog.artificial import (
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
 from kingbus.binlog.events import Rotate
-from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
-from kingbus.binlog.mariadb import fake_gtid_list
+from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
+from kingbus.binlog.mariadb import build_artificial_gtid_list
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.replicas.dump.request import DumpRequest
 
-HEARTBEAT_V2_TYPES: Final = 41
+HEARTBEAT_V2_EVENT_TYPES_MIN: Final = 41
 """The number of event types that a FORMAT_DESCRIPTION must list for a replica to accept heartbeats
 of version 2, which have type 41.
 """
@@ -72,12 +72,12 @@ class ArtificialEvents:
         yet.
         """
 
-    def rotate_to(self, file: FileRow, position: int) -> GeneratedEvent:
+    def build_rotate_to_file(self, file: FileRow, position: int) -> GeneratedEvent:
         """Build the artificial ROTATE event that a dump sends at the start of each file."""
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().of(file)
         self.has_rotated = False
-        return self._rotate(position)
+        return self._build_rotate(position)
 
     def announced(self, file: FileRow, served_name: str) -> str:
         """Return this client's name for the file that the ROTATE at the end of `file` announces."""
@@ -92,16 +92,16 @@ class ArtificialEvents:
         self._event_types = start.event_types
         self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
 
-    def start_again(self, position: int) -> list[GeneratedEvent]:
+    def build_position_reset(self, position: int) -> list[GeneratedEvent]:
         """Build a ROTATE and a FORMAT_DESCRIPTION that reset the replica to `position`.
 
         Only a ROTATE can move a replica that computes its position from event lengths. The replica
         then starts a new relay log, which needs a FORMAT_DESCRIPTION.
         """
         described = format_description_for_dump(self._description, from_start=False)
-        return [self._rotate(position), GeneratedEvent(event=described)]
+        return [self._build_rotate(position), GeneratedEvent(event=described)]
 
-    def _rotate(self, position: int) -> GeneratedEvent:
+    def _build_rotate(self, position: int) -> GeneratedEvent:
         event = fake_rotate(self.file_name, position, server_id=self._server_id, crc=self.crc)
         return GeneratedEvent(event=event)
 
@@ -109,37 +109,37 @@ class ArtificialEvents:
         """Build the GTID_LIST event that tells a MariaDB replica which GTIDs it has at this
         position.
         """
-        event = fake_gtid_list(
+        event = build_artificial_gtid_list(
             gtids, position, server_id=self._server_id, crc=self.crc, flags=flags
         )
         return GeneratedEvent(event=event)
 
     @property
-    def beats_v2(self) -> bool:
+    def uses_heartbeat_v2(self) -> bool:
         """Whether the client accepts heartbeats of version 2, with 64 bits for the position."""
-        knows_v2 = self._event_types >= HEARTBEAT_V2_TYPES and not self.is_mariadb
+        knows_v2 = self._event_types >= HEARTBEAT_V2_EVENT_TYPES_MIN and not self.is_mariadb
         return self._accepts_v2 and knows_v2
 
-    def may_beat(self, position: int) -> bool:
+    def can_send_heartbeat(self, position: int) -> bool:
         """Return whether a heartbeat event can express this position.
 
         Version 1 has 32 bits. Past 4 GiB a truncated position looks as if the source had gone back,
         and the replica would stop for good. Without heartbeats the replica only reconnects.
         """
-        return self.beats_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
+        return self.uses_heartbeat_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
 
     def heartbeat(self, position: int) -> GeneratedEvent:
-        """Build a heartbeat for this position of the current file. Call only if `may_beat` is
-        true.
+        """Build a heartbeat for this position of the current file. Call only if
+        `can_send_heartbeat` is true.
         """
-        make = heartbeat_v2 if self.beats_v2 else heartbeat_v1
+        make = heartbeat_v2 if self.uses_heartbeat_v2 else heartbeat_v1
         event = make(
             self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
         )
         return GeneratedEvent(event=event)
 
     def _shown_position(self, position: int) -> int:
-        return FIRST_POSITION if self.has_rotated else position
+        return FIRST_EVENT_POSITION if self.has_rotated else position
 
 
 def renamed_rotate(event: BytesLike, file_name: str, *, crc: bool) -> bytes:

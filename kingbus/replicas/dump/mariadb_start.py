@@ -11,12 +11,18 @@ from dataclasses import dataclass
 from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, is_key, key_of, split_key
-from kingbus.binlog.mariadb_order import passed_domains, position_of, without
+from kingbus.binlog.mariadb_gtid import (
+    SEQUENCE_MAX,
+    Position,
+    is_mariadb_key,
+    make_domain_server_key,
+    split_domain_server_key,
+)
+from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end, without
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ServedState, gtids_of
+from kingbus.relay.served_rows import ServedState, decode_cached_gtid_set
 from kingbus.replicas.dump.request import DumpRequest, PerhapsBehindError, refused
 from kingbus.state.gaps import purged_before_first_file
 
@@ -43,21 +49,21 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
     # Transactions that an operator declared lost count only when deciding whether a needed file is
     # purged. Subtracting them may hide the order of the other transactions, and a dump that starts
     # a file too early loses nothing.
-    is_late = partial(begins_after, target, state=state, given_up=GtidSet())
+    is_late = partial(needs_events_before_file, target, state=state, given_up=GtidSet())
     count = bisect_left(files, True, key=is_late)
-    if not count and begins_after(target, files[0], state, state.given_up):
-        raise refused(errors.mariadb_state_purged())
+    if not count and needs_events_before_file(target, files[0], state, state.given_up):
+        raise refused(errors.mariadb_gtid_purged_error())
     file = files[max(count - 1, 0)]
     for domain, (server, sequence) in sorted(position.last.items()):
-        key, gtid = key_of(domain, server), f"{domain}-{server}-{sequence}"
+        key, gtid = make_domain_server_key(domain, server), f"{domain}-{server}-{sequence}"
         if domain not in ends or executed.contains_gtid(key, "", sequence):
             continue
         if _may_predate_log(key, sequence, file, state):
-            raise refused(errors.mariadb_state_purged())
+            raise refused(errors.mariadb_gtid_purged_error())
         if executed.overlaps_run(key, "", sequence, SEQUENCE_MAX):
             # The log has later numbers of this server, but not this one.
             if request.strict:
-                raise refused(errors.mariadb_missing(gtid))
+                raise refused(errors.mariadb_gtid_missing_error(gtid))
             continue
         if request.ignores_duplicates and ends[domain][1] < sequence:
             # The replica got this GTID from another source, and this log will receive the GTID too.
@@ -66,7 +72,11 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
             continue
         # Even a sequence number below the log's last number may still arrive.
         is_below = sequence <= ends[domain][1]
-        error = errors.mariadb_diverged(gtid) if is_below else errors.mariadb_not_in_log(gtid)
+        error = (
+            errors.mariadb_diverged_error(gtid)
+            if is_below
+            else errors.mariadb_gtid_not_in_log_error(gtid)
+        )
         extra = GtidSet()
         extra.add(key, "", sequence, sequence)
         raise PerhapsBehindError(error, extra)
@@ -76,19 +86,23 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
     )
 
 
-def begins_after(position: Position, file: FileRow, state: ServedState, given_up: GtidSet) -> bool:
+def needs_events_before_file(
+    position: Position, file: FileRow, state: ServedState, given_up: GtidSet
+) -> bool:
     """Return whether a replica at `position` needs transactions from before `file`."""
-    before = gtids_of(state.previous_gtids(file))
-    last = position_of(before, file.fallen)
-    passed = passed_domains(position, before, last)
+    before = decode_cached_gtid_set(state.previous_gtids(file))
+    last = mariadb_position_at_end(before, file.fallen)
+    passed = domains_past_position(position, before, last)
     if passed and given_up:
-        rest = passed_domains(position, before.subtract(given_up), without(last, before, given_up))
+        rest = domains_past_position(
+            position, before.subtract(given_up), without(last, before, given_up)
+        )
         # A GTID that an operator declared lost is missing from the remaining set, so a replica at
         # that GTID would wrongly seem to be past the set.
         lost = {
             domain
             for domain, (server, sequence) in position.last.items()
-            if given_up.contains_gtid(key_of(domain, server), "", sequence)
+            if given_up.contains_gtid(make_domain_server_key(domain, server), "", sequence)
         }
         passed &= rest | lost
     return bool(passed)
@@ -100,7 +114,7 @@ def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedStat
     For those points the relay knows only the GTID position, not the sequence numbers of the
     domain's other servers.
     """
-    listed = gtids_of(file.start.previous_gtids)
+    listed = decode_cached_gtid_set(file.start.previous_gtids)
     purged = Position.of(state.purged).end_of(key)
     if purged and listed.contains_gtid(key, "", sequence):
         return True
@@ -124,7 +138,9 @@ def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
     ends = state.mariadb_position.last
     return {
         domain: end
-        for domain, end in position_of(purged_before_first_file(state), first.fallen).last.items()
+        for domain, end in mariadb_position_at_end(
+            purged_before_first_file(state), first.fallen
+        ).last.items()
         if domain not in known and ends[domain] == end
     }
 
@@ -138,10 +154,10 @@ def _is_past_until(until: Position | None, domain: int, executed: GtidSet) -> bo
     if domain not in until.last:
         return True
     server, sequence = until.last[domain]
-    return executed.contains_gtid(key_of(domain, server), "", sequence)
+    return executed.contains_gtid(make_domain_server_key(domain, server), "", sequence)
 
 
-def refusal_of_domain(
+def error_for_new_domain(
     domain: int, had: tuple[int, int], ends: Mapping[int, int]
 ) -> MySQLError | None:
     """Return the error for a replica whose GTID in a newly seen domain is not in the log, or None.
@@ -154,14 +170,14 @@ def refusal_of_domain(
         return None
     gtid = f"{domain}-{server}-{sequence}"
     if max(ends.values(), default=0) >= sequence:
-        return errors.mariadb_diverged(gtid)
-    return errors.mariadb_not_in_log(gtid)
+        return errors.mariadb_diverged_error(gtid)
+    return errors.mariadb_gtid_not_in_log_error(gtid)
 
 
-def ends_of(domain: int, executed: GtidSet) -> dict[int, int]:
+def last_sequence_by_server(domain: int, executed: GtidSet) -> dict[int, int]:
     """Return the last sequence number of each server in a domain, keyed by server id."""
     ends: dict[int, int] = {}
     for uuid, _, _, last in executed.runs():
-        if is_key(uuid) and split_key(uuid)[0] == domain:
-            ends[split_key(uuid)[1]] = last
+        if is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] == domain:
+            ends[split_domain_server_key(uuid)[1]] = last
     return ends

@@ -17,12 +17,12 @@ import numpy as np
 from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.binlog.mariadb_compat import GTID, replacement, types_to_change
-from kingbus.binlog.semi_sync import MARK, MARK_BYTES
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, marked
-from kingbus.relay.served_rows import Row, gtids_of
-from kingbus.state.batch_rows import Run
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.binlog.mariadb_compat import GTID, replacement, unsupported_event_types
+from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch, marked
+from kingbus.relay.served_rows import Row, decode_cached_gtid_set
+from kingbus.state.batch_rows import GtidRange
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
@@ -31,15 +31,15 @@ SHARED_BYTES_MAX: Final = 512 << 10
 The limit covers the backlog after a pause of a busy node, and a stalled replica holds no more
 memory than it would on its own.
 """
-NUMBERED_BYTES_MAX: Final = 4 << 20
+RENUMBERED_CACHE_BYTES_MAX: Final = 4 << 20
 """The size limit for the cached renumbered copies of one set of packets. There can be up to 256
 copies, one for each starting sequence number.
 """
-FEW_PACKETS: Final = 32
+PYTHON_LOOP_PACKETS_MAX: Final = 32
 """Up to this many packets are handled in a Python loop, which costs less than calling numpy."""
 
-_EVENT_AT: Final = PACKET_HEADER + 1
-_marked_header: Final = Struct("<IxBx").pack
+_EVENT_OFFSET_IN_PACKET: Final = PACKET_HEADER_BYTES + 1
+_pack_semi_sync_header: Final = Struct("<IxBx").pack
 
 
 class SharedPackets:
@@ -71,14 +71,16 @@ class SharedPackets:
         found = self._adapted.get((capability, annotate))
         if found is None:
             data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
-            types = data[bounds[:-1] + (_EVENT_AT + EVENT_TYPE_AT)]
-            kept = ~types_to_change(capability, annotate=annotate)[types]
+            types = data[bounds[:-1] + (_EVENT_OFFSET_IN_PACKET + EVENT_TYPE_OFFSET)]
+            kept = ~unsupported_event_types(capability, annotate=annotate)[types]
             # Only clients without GTID support need replacement events; for newer clients, events
             # are only omitted.
             if capability < GTID:
                 data = data.copy()
                 for packet in np.flatnonzero(~kept).tolist():
-                    event = data.data[bounds.item(packet) + _EVENT_AT : bounds.item(packet + 1)]
+                    event = data.data[
+                        bounds.item(packet) + _EVENT_OFFSET_IN_PACKET : bounds.item(packet + 1)
+                    ]
                     if (other := replacement(event, capability, crc=crc)) is not None:
                         event[:], kept[packet] = other, True
             sizes = np.diff(bounds)
@@ -93,16 +95,20 @@ class SharedPackets:
         """
         found = self._marked.get(ask)
         if found is None:
-            if self.count <= FEW_PACKETS:
+            if self.count <= PYTHON_LOOP_PACKETS_MAX:
                 data, offsets = bytearray(), []
                 for start, stop in pairwise((*self.offsets, self.size)):
                     offsets.append(len(data))
-                    data += _marked_header(stop - start - PACKET_HEADER + MARK_BYTES, MARK)
-                    data += self.data[start + _EVENT_AT : stop]
-                data[offsets[-1] + PACKET_HEADER + MARK_BYTES] = ask
+                    data += _pack_semi_sync_header(
+                        stop - start - PACKET_HEADER_BYTES + SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
+                    )
+                    data += self.data[start + _EVENT_OFFSET_IN_PACKET : stop]
+                data[offsets[-1] + PACKET_HEADER_BYTES + SEMI_SYNC_HEADER_BYTES] = ask
                 found = SharedPackets(data, offsets)
             else:
-                offsets = (self.bounds[:-1] + MARK_BYTES * np.arange(self.count)).tolist()
+                offsets = (
+                    self.bounds[:-1] + SEMI_SYNC_HEADER_BYTES * np.arange(self.count)
+                ).tolist()
                 found = SharedPackets(marked(self.data, self.bounds, 0, ask=ask).data, offsets)
             self._marked[ask] = found
         return found
@@ -111,10 +117,10 @@ class SharedPackets:
         """Return the packets with sequence numbers that start at `sequence`, which is 0 to 255."""
         found = self._numbered.get(sequence)
         if found is None:
-            if self._numbered and len(self._numbered) * self.size >= NUMBERED_BYTES_MAX:
+            if self._numbered and len(self._numbered) * self.size >= RENUMBERED_CACHE_BYTES_MAX:
                 self._numbered.clear()
             data = bytearray(self.data)
-            if self.count <= FEW_PACKETS:
+            if self.count <= PYTHON_LOOP_PACKETS_MAX:
                 for number, offset in enumerate(self.offsets, sequence):
                     data[offset + 3] = number & 0xFF
             else:
@@ -134,20 +140,20 @@ class NextPackets:
 
     end: VisibleEnd
     stored: SharedPackets
-    runs: Sequence[Run]
+    runs: Sequence[GtidRange]
     begins_transaction: bool
     last_event_time: int
     last_transaction: tuple[bytes, str, int] | None
 
 
-def next_packets_steady(batch: SteadyBatch) -> NextPackets | None:
+def prepare_newest_packets(batch: SteadyBatch) -> NextPackets | None:
     """Prepare the packets of the batch that was just committed, for dumps that have sent everything
     before that batch.
 
     This is a faster equivalent of `next_packets` for ordinary batches (the steady path).
     """
     row, packets = batch.row, batch.packets
-    type_at = batch.offsets[-1] + _EVENT_AT + EVENT_TYPE_AT
+    type_at = batch.offsets[-1] + _EVENT_OFFSET_IN_PACKET + EVENT_TYPE_OFFSET
     if type_at >= packets.nbytes or packets[type_at] == EventType.ROTATE:
         return None
     uuid, tag, _, last = batch.runs[-1]
@@ -210,7 +216,7 @@ def _join_batches(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]
         start, stop = batch.offsets.item(first), batch.offsets.item(last)
         offsets += (batch.offsets[first:last] + (len(packets) - start)).tolist()
         packets += batch.packets[start:stop]
-        gtids.update(gtids_of(row.row.gtids))
+        gtids.update(decode_cached_gtid_set(row.row.gtids))
         last_event_time = batch.meta.last_time or last_event_time
         last_transaction = batch.transaction_before(last) or last_transaction
     _, batch, first = parts[0]

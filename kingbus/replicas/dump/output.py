@@ -10,29 +10,29 @@ import numpy as np
 import trio
 
 from kingbus import metrics
-from kingbus.binlog.semi_sync import MARK, MARK_BYTES
+from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
 from kingbus.errors import KingbusError
 from kingbus.relay.served_batch import (
-    PACKET_HEADER,
+    PACKET_HEADER_BYTES,
     PACKET_PAYLOAD_MAX,
     LargeSemiSyncEvent,
     ServedBatch,
     marked,
-    renumbered,
+    renumber_packets,
 )
 from kingbus.relay.served_rows import PacketFile
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.next_packets import SharedPackets
 from kingbus.replicas.dump.request import DumpProgress
-from kingbus.replicas.wire.streams import FileNotSendableError, InThread
+from kingbus.replicas.wire.streams import FileNotSendableError, ThreadRunner
 from kingbus.storage.errors import CorruptRecordError
 
-SLICE_BYTES: Final = 576 << 10
+SEND_SLICE_BYTES: Final = 576 << 10
 """The number of bytes that a dump copies and sends at once. It is large enough that a typical read
 of 1 MiB takes two sends, and small enough that a thousand stalled replicas hold little more than
 half a gigabyte.
 """
-NO_ACK_HEADER: Final = bytes((MARK, 0))
+NO_ACK_HEADER: Final = bytes((SEMI_SYNC_MAGIC, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
 ACK_REQUEST_SECONDS: Final = 0.25
 """At the end of the log, a semi-sync replica is asked for at most one acknowledgement in this
@@ -61,7 +61,7 @@ class FileSink(DumpSink, Protocol):
         """
         ...
 
-    async def send_file(self, packets: PacketFile, in_thread: InThread) -> None: ...
+    async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None: ...
 
 
 @runtime_checkable
@@ -77,7 +77,7 @@ class SinkAtOnce(DumpSink, Protocol):
     async def send_rest(self) -> None: ...
 
 
-class Output:
+class DumpOutput:
     """Frames and numbers a dump's packets. Small packets are buffered, so `flush` before any
     wait.
     """
@@ -127,7 +127,7 @@ class Output:
     def add(self, events: Sequence[GeneratedEvent]) -> None:
         """Buffer artificial events. Each event must fit into one packet."""
         for made in events:
-            size = 1 + len(made.event) + (MARK_BYTES if self.marks else 0)
+            size = 1 + len(made.event) + (SEMI_SYNC_HEADER_BYTES if self.marks else 0)
             assert size < PACKET_PAYLOAD_MAX
             self._gathered += size.to_bytes(3, "little")
             self._gathered.append(self._sequence & 0xFF)
@@ -176,15 +176,15 @@ class Output:
         if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
             # Buffer a small range of packets. A single transaction is the usual case for a replica
             # that has caught up.
-            self._gathered += renumbered(batch, first, last, self._sequence).data
+            self._gathered += renumber_packets(batch, first, last, self._sequence).data
             self._sequence += last - first
             return
         while first < last:
             start = int(offsets[first])
-            stop = int(np.searchsorted(offsets, start + SLICE_BYTES, side="right")) - 1
+            stop = int(np.searchsorted(offsets, start + SEND_SLICE_BYTES, side="right")) - 1
             stop = min(stop, last)
             if stop == first:
-                await self._send_large(batch, first)
+                await self._send_large_packet(batch, first)
                 first += 1
                 continue
             size = int(offsets[stop]) - start
@@ -195,7 +195,7 @@ class Output:
                 await self._put(batch.packets[start : start + size])
                 first = stop
                 continue
-            packets = renumbered(batch, first, stop, self._sequence)
+            packets = renumber_packets(batch, first, stop, self._sequence)
             self._sequence += stop - first
             if size > self._gather_bytes:
                 await self._put(packets.data)
@@ -214,7 +214,7 @@ class Output:
                 first += 1
                 continue
             start = int(offsets[first])
-            stop = int(np.searchsorted(offsets, start + SLICE_BYTES, side="right")) - 1
+            stop = int(np.searchsorted(offsets, start + SEND_SLICE_BYTES, side="right")) - 1
             stop = min(max(stop, first + 1), last)
             asks = ask and stop == last
             packets = marked(batch.packets, offsets[first : stop + 1], self._sequence, ask=asks)
@@ -232,7 +232,7 @@ class Output:
         """Send one packet of a multi-packet event to a semi-sync replica."""
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
-        payload = batch.packets[start + PACKET_HEADER : end]
+        payload = batch.packets[start + PACKET_HEADER_BYTES : end]
         if self._large is None:
             if not batch.begins_event[packet]:
                 # Skip the empty packet that closes a large event, because the whole event has been
@@ -247,19 +247,21 @@ class Output:
         if self._large.is_done:
             self._large = None
 
-    async def _send_large(self, batch: ServedBatch, packet: int) -> None:
+    async def _send_large_packet(self, batch: ServedBatch, packet: int) -> None:
         """Send one packet of up to 16 MiB without copying it."""
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
-        header = bytearray(batch.packets[start : start + PACKET_HEADER])
+        header = bytearray(batch.packets[start : start + PACKET_HEADER_BYTES])
         header[3] = self._sequence & 0xFF
         self._sequence += 1
         with trio.CancelScope(shield=True):
             await self._put(header)
-            await self._put(batch.packets[start + PACKET_HEADER : end])
+            await self._put(batch.packets[start + PACKET_HEADER_BYTES : end])
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    async def send_from_file(self, packets: PacketFile, count: int, in_thread: InThread) -> bool:
+    async def send_from_file(
+        self, packets: PacketFile, count: int, in_thread: ThreadRunner
+    ) -> bool:
         """Send `count` packets directly from a file. Their stored sequence numbers must be correct.
 
         Return False, with nothing sent, if the sink cannot send from the file or the record is
@@ -291,7 +293,7 @@ class Output:
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether the sink can send without waiting, as `send_at_once` and `beat_at_once`
+        """Whether the sink can send without waiting, as `send_at_once` and `send_heartbeat_nowait`
         require.
         """
         return self._direct_sink is not None
@@ -313,17 +315,17 @@ class Output:
             if not self.owes_request:
                 self._asked_in = period
                 self._record_ack_request()
-        return self._put_at_once(packets.numbered(first), packets.size)
+        return self._write_without_waiting(packets.numbered(first), packets.size)
 
-    def beat_at_once(self, heartbeat: GeneratedEvent) -> bool:
+    def send_heartbeat_nowait(self, heartbeat: GeneratedEvent) -> bool:
         """Send a heartbeat without waiting. Return False if bytes remain; then call `finish`
         next.
         """
         self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
-        return self._put_at_once(gathered, len(gathered))
+        return self._write_without_waiting(gathered, len(gathered))
 
-    def _put_at_once(self, data: bytearray | memoryview, size: int) -> bool:
+    def _write_without_waiting(self, data: bytearray | memoryview, size: int) -> bool:
         assert self._direct_sink is not None
         assert not self._gathered
         self._progress.next_sequence = self._sequence & 0xFF
@@ -334,7 +336,9 @@ class Output:
         return False
 
     async def finish(self) -> None:
-        """Send the bytes that `send_at_once` or `beat_at_once` could not send without waiting."""
+        """Send the bytes that `send_at_once` or `send_heartbeat_nowait` could not send without
+        waiting.
+        """
         if self._unfinished:
             assert self._direct_sink is not None
             size, self._unfinished = self._unfinished, 0

@@ -15,19 +15,19 @@ from kingbus.filtering.stream import FilteredStream, Pause
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import INDEX_BASE, Readable
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, ReadableBinlog
 from kingbus.relay.walk import FileWalk
 
-ARCHIVED_FILES_MAX: Final = 8
-STRETCH_BYTES: Final = 1 << 20
+SEARCHED_ARCHIVE_FILES_MAX: Final = 8
+BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
 
 
-class PreparedSearch:
+class XaPrepareSearch:
     """A backward search for the XA PREPARE of one XID. `pause` is called between the steps."""
 
     def __init__(
         self,
-        relay: Readable,
+        relay: ReadableBinlog,
         patterns: TablePatterns,
         xid: bytes,
         pause: Callable[[], Awaitable[None]],
@@ -44,21 +44,23 @@ class PreparedSearch:
         Return False if the log no longer has that XA PREPARE.
         """
         file, archived = self._relay.state.file(ordinal), 0
-        while file is not None and archived < ARCHIVED_FILES_MAX:
-            is_archived = file.first_index >= INDEX_BASE
-            found = await self._in_file(file, position, position if is_archived else STRETCH_BYTES)
+        while file is not None and archived < SEARCHED_ARCHIVE_FILES_MAX:
+            is_archived = file.first_index >= ARCHIVED_ROW_INDEX_BASE
+            found = await self._search_file(
+                file, position, position if is_archived else BACKWARD_SEARCH_STEP_BYTES
+            )
             if found is not None:
                 return found
             file, archived = self._relay.state.file(file.ordinal - 1), archived + is_archived
             position = 0 if file is None else file.end_position
         return False
 
-    async def _in_file(self, file: FileRow, position: int, stretch_bytes: int) -> bool | None:
+    async def _search_file(self, file: FileRow, position: int, stretch_bytes: int) -> bool | None:
         before = position
         while before > file.cut_position:
             start = max(before - stretch_bytes, file.cut_position)
             walk = await FileWalk.at(self._relay, file, start, end=position)
-            found = await self._in_stretch(walk, before)
+            found = await self._search_range(walk, before)
             if found is not None:
                 return found
             before = start
@@ -70,7 +72,7 @@ class PreparedSearch:
         stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         return stream
 
-    async def _in_stretch(self, walk: FileWalk, before: int) -> bool | None:
+    async def _search_range(self, walk: FileWalk, before: int) -> bool | None:
         """Filter the transactions of the index rows that begin before the position `before`.
 
         Return whether the XID's transaction was emptied, or None if it is not among them.

@@ -5,22 +5,22 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
-from kingbus.binlog.header import FIRST_POSITION, BytesLike
+from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike
 from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import Readable
-from kingbus.state.rising_names import RisingNames
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.state.rising_names import MonotonicFileNames
 
-STARTING: Final = "Waiting to start"
+STATE_STARTING: Final = "Waiting to start"
 WAITING_FOR_FIRST_FILE: Final = "Waiting for the first file of the source"
-CATCHING_UP: Final = "Waiting for this node to catch up"
+STATE_CATCHING_UP: Final = "Waiting for this node to catch up"
 WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica has"
-SENDING: Final = "Sending binlog event to replica"
-FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
-ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
+STATE_SENDING: Final = "Sending binlog event to replica"
+STATE_FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
+STATE_ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
 """The states of a dump. They use the texts of MySQL's SHOW PROCESSLIST where MySQL has such a
 state.
 """
@@ -46,7 +46,7 @@ class DumpRequest:
 
     kind: str
     file_name: str = ""
-    position: int = FIRST_POSITION
+    position: int = FIRST_EVENT_POSITION
     gtid_set: ReplicaGtids | None = None
     non_blocking: bool = False
     heartbeat_v2_accepted: bool = False
@@ -70,17 +70,17 @@ class DumpRequest:
     """The patterns of the tables whose changes the client may receive, or None for all tables."""
     emptied: GtidSet | None = None
     """The GTIDs of MariaDB transactions that are sent as empty transactions."""
-    second_reader: Callable[[], Readable] | None = None
+    second_reader: Callable[[], ReadableBinlog] | None = None
     """Opens a second reader of log and archive, for searches in the earlier log. The dump's own
     reader of the archive can only move forward.
     """
-    rising_names: Callable[[], RisingNames] | None = None
+    rising_names: Callable[[], MonotonicFileNames] | None = None
     """A function that provides renumbered file names, whose numbers keep increasing across changes
     of the source. It is set for connectors, which see these names instead of the normal ones.
     """
 
     @property
-    def counts_lengths(self) -> bool:
+    def sums_event_lengths(self) -> bool:
         """Whether the replica computes its position by adding up the lengths of events.
 
         MySQL replicas that use file and position do so, and only compare a heartbeat's position
@@ -89,7 +89,7 @@ class DumpRequest:
         """
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
-    def not_needed(self, given_up: GtidSet) -> ReplicaGtids | None:
+    def gtids_to_skip(self, given_up: GtidSet) -> ReplicaGtids | None:
         """Return the GTIDs that the dump skips: the replica's own set, and the transactions that an
         operator declared lost.
 
@@ -115,7 +115,7 @@ class DumpProgress:
     all that it may, so it keeps no purged file of the log in use.
     """
 
-    state: str = STARTING
+    state: str = STATE_STARTING
     file: str = ""
     position: int = 0
     bytes_sent: int = 0

@@ -11,16 +11,20 @@ from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
-from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_key
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, gtids_of
+from kingbus.relay.served_rows import (
+    PurgedWhileReadingError,
+    ReadableBinlog,
+    decode_cached_gtid_set,
+)
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.sql.replica_status import ReceiverRow
 
 
-class Receiver(Protocol):
+class ReceiverStatusGetter(Protocol):
     """A callable that returns the status of the receiver, the task on the leader that pulls the
     binlog from the source.
     """
@@ -28,8 +32,8 @@ class Receiver(Protocol):
     async def __call__(self) -> ReceiverRow | None: ...
 
 
-async def refusal_at_start(
-    relay: Readable, request: DumpRequest, receiver: Receiver | None
+async def error_for_duplicate_identity(
+    relay: ReadableBinlog, request: DumpRequest, receiver: ReceiverStatusGetter | None
 ) -> MySQLError | None:
     """Return the error for a replica with the current source's server id or uuid, or None."""
     if not request.is_server:
@@ -45,14 +49,14 @@ async def refusal_at_start(
             or status.source_uuid != request.replica_uuid
         ):
             return None
-        return errors.equal_server_uuids(request.replica_uuid)
+        return errors.same_server_uuid_error(request.replica_uuid)
     newest = state.files[-1]
     if await _writer_server_id(relay, newest) != request.server_id:
         return None
-    return errors.equal_server_ids(request.server_id, newest.served_name)
+    return errors.same_server_id_error(request.server_id, newest.served_name)
 
 
-async def _writer_server_id(relay: Readable, file: FileRow) -> int:
+async def _writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
     """Return the server id of the server that wrote the file, or 0 if the file was just purged."""
     description: bytes | memoryview = file.description
     if not description:
@@ -63,7 +67,7 @@ async def _writer_server_id(relay: Readable, file: FileRow) -> int:
     return EventHeader.decode(description).server_id
 
 
-def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
+def would_skip_as_own_events(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
     """Return whether the replica would skip transactions of this index row although it lacks them.
 
     Call this only for files written by a server with the replica's server id. `is_new` says that
@@ -72,8 +76,8 @@ def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
     """
     if row.first_transaction >= row.packets:
         return False
-    gtids, had = gtids_of(row.gtids), request.gtid_set
-    if any(map(is_key, gtids.uuids())):
+    gtids, had = decode_cached_gtid_set(row.gtids), request.gtid_set
+    if any(map(is_mariadb_key, gtids.uuids())):
         # MariaDB has no uuids, and a former source may ask for all that it wrote itself.
         return is_new and (had is None or not had.contains(gtids))
     if isinstance(had, GtidSet):

@@ -24,18 +24,23 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Rotate
 from kingbus.binlog.gtid import GtidSet, SkippedGtids
-from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
-from kingbus.binlog.mariadb import UNTIL_REACHED, decode_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, SkipWindow, is_key, split_key
-from kingbus.binlog.mariadb_order import position_of
+from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
+from kingbus.binlog.mariadb import FLAG_UNTIL_REACHED, decode_gtid_list
+from kingbus.binlog.mariadb_gtid import (
+    MariadbSkipWindow,
+    Position,
+    is_mariadb_key,
+    split_domain_server_key,
+)
+from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row, ServedState, gtids_of
-from kingbus.replicas.dump.adapter import Adapter
-from kingbus.replicas.dump.emptier import Emptier
-from kingbus.replicas.dump.gap_stops import refusal_before
+from kingbus.relay.served_rows import Row, ServedState, decode_cached_gtid_set
+from kingbus.replicas.dump.adapter import MariadbEventAdapter
+from kingbus.replicas.dump.emptier import TransactionEmptier
+from kingbus.replicas.dump.gap_stops import error_for_gap_before_file
 from kingbus.replicas.dump.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
     ArtificialEvents,
@@ -44,11 +49,11 @@ from kingbus.replicas.dump.made_events import (
     StoredPackets,
     renamed_rotate,
 )
-from kingbus.replicas.dump.mariadb_start import refusal_of_domain
+from kingbus.replicas.dump.mariadb_start import error_for_new_domain
 from kingbus.replicas.dump.next_packets import NextPackets, SharedPackets
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
-from kingbus.replicas.dump.same_server import would_skip
-from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, where_to_begin
+from kingbus.replicas.dump.same_server import would_skip_as_own_events
+from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, decide_dump_start
 from kingbus.state.changes import VisibleEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
@@ -68,13 +73,13 @@ class DumpSession:
         self._request = request
         self._made = ArtificialEvents(request, server_id=server_id)
         self.server_id = server_id
-        self._adapter = Adapter(request)
-        self._emptier = Emptier(request.emptied) if request.emptied else None
+        self._adapter = MariadbEventAdapter(request)
+        self._emptier = TransactionEmptier(request.emptied) if request.emptied else None
         self._excluded: SkippedGtids | None = request.gtid_set
         self._given_up = GtidSet()
-        self._window: SkipWindow | None = None
+        self._window: MariadbSkipWindow | None = None
         if isinstance(request.gtid_set, Position):
-            self._excluded = self._window = SkipWindow(request.gtid_set, request.until)
+            self._excluded = self._window = MariadbSkipWindow(request.gtid_set, request.until)
         # The file and position at which the dump started are kept for error messages.
         self._first_file = ""
         self._first_position = 0
@@ -108,10 +113,10 @@ class DumpSession:
     def start(
         self, state: ServedState, *, caught_up: bool = False
     ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
-        """Decide where the dump starts; see `start.where_to_begin`. Raises DumpRefusedError."""
-        return where_to_begin(self._request, state, caught_up=caught_up)
+        """Decide where the dump starts; see `start.decide_dump_start`. Raises DumpRefusedError."""
+        return decide_dump_start(self._request, state, caught_up=caught_up)
 
-    def leave_out(self, given_up: GtidSet) -> None:
+    def exclude_shadow_tables(self, given_up: GtidSet) -> None:
         """Make the dump skip the transactions that an operator declared lost (`given_up`). This
         takes effect with the next transaction, and only if the replica uses GTIDs.
         """
@@ -121,7 +126,7 @@ class DumpSession:
         if self._window is not None:
             self._window.given_up = given_up
         else:
-            self._excluded = self._request.not_needed(given_up)
+            self._excluded = self._request.gtids_to_skip(given_up)
 
     def hold(
         self, name: str, position: int, file: FileRow, format_description: BytesLike
@@ -131,7 +136,7 @@ class DumpSession:
         The events put the client at `name` and `position`, with the event format of `file`. `open`
         may be called afterwards.
         """
-        rotate = self._made.rotate_to(FileRow(served_name=name), position)
+        rotate = self._made.build_rotate_to_file(FileRow(served_name=name), position)
         self._made.describe(file.start, format_description)
         self.position = position
         described = format_description_for_dump(format_description, from_start=False, log_pos=0)
@@ -148,13 +153,13 @@ class DumpSession:
         file, position = begin.file, begin.position
         self._first_file, self._first_position = file.served_name, position
         self.file, self.position = file.ordinal, position
-        events = [self._made.rotate_to(file, position)]
-        self._describe(file.start, format_description)
+        events = [self._made.build_rotate_to_file(file, position)]
+        self._set_format_description(file.start, format_description)
         if isinstance(self._request.gtid_set, Position):
             had = self._request.gtid_set.last
             self._unknown_domains = {domain: had[domain] for domain in begin.unknown_domains}
             self._was_here = self._is_before_position()
-        if position == FIRST_POSITION:
+        if position == FIRST_EVENT_POSITION:
             return events
         stored_log_pos = EventHeader.decode(format_description).log_pos
         described = format_description_for_dump(
@@ -200,12 +205,12 @@ class DumpSession:
         """
         assert file.ordinal == self.file + 1
         end_position = self.position if left is None else left.end_position
-        events = [] if self._request.counts_lengths else self._end_in(end_position)
+        events = [] if self._request.sums_event_lengths else self._move_to_file_end(end_position)
         self._owes_heartbeat, self._was_here = False, self._is_before_position()
-        self.file, self.position = file.ordinal, FIRST_POSITION
+        self.file, self.position = file.ordinal, FIRST_EVENT_POSITION
         self._skipping = False
-        events.append(self._made.rotate_to(file, FIRST_POSITION))
-        self._describe(file.start, format_description)
+        events.append(self._made.build_rotate_to_file(file, FIRST_EVENT_POSITION))
+        self._set_format_description(file.start, format_description)
         return events
 
     def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
@@ -216,7 +221,7 @@ class DumpSession:
         """
         request = self._request
         may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
-        return refusal_before(file, self._excluded, may_be_stale=may_be_stale)
+        return error_for_gap_before_file(file, self._excluded, may_be_stale=may_be_stale)
 
     def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
         """Return an error if the file has checksums and the client does not know them, or else
@@ -227,10 +232,12 @@ class DumpSession:
         """
         if self._request.checksum is not None or not file.start.checksum_algorithm:
             return None
-        end = FIRST_POSITION + description_bytes
-        return refused(errors.checksum_not_understood(file.served_name, self._first_position, end))
+        end = FIRST_EVENT_POSITION + description_bytes
+        return refused(
+            errors.checksum_unsupported_error(file.served_name, self._first_position, end)
+        )
 
-    def inside_event(self) -> DumpRefusedError:
+    def build_inside_event_error(self) -> DumpRefusedError:
         """Build the error for a requested position at which no event starts."""
         return refused(
             errors.position_inside_event(
@@ -246,30 +253,36 @@ class DumpSession:
             )
         )
 
-    def _describe(self, start: FileStart, format_description: BytesLike) -> None:
+    def _set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.describe(start, format_description)
         self._adapts = self._made.is_mariadb and self._adapter.is_needed
         self._adapts &= self._request.tables is None  # a filtered dump adapts after filtering
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
-    def skipping_refusal(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
+    def error_for_same_server_id(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
         """Return an error if the replica would silently skip transactions of this index row because
         they carry the replica's own server id; see `same_server`.
         """
-        if not self._shares_id or not would_skip(row.row, self._request, is_new=is_new):
+        if not self._shares_id or not would_skip_as_own_events(
+            row.row, self._request, is_new=is_new
+        ):
             return None
-        return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
+        return refused(errors.same_server_id_error(self._request.server_id, self._made.file_name))
 
-    def may_end_in(self, row: Row, *, is_new: bool) -> bool:
+    def may_end_in_row(self, row: Row, *, is_new: bool) -> bool:
         """Return whether the dump may be refused in this index row, or reach its `until`
         position.
         """
         until = self._window.until if self._window is not None else None
         return (
-            (until is not None and bool(until.ahead) and until.is_in(gtids_of(row.row.gtids)))
+            (
+                until is not None
+                and bool(until.ahead)
+                and until.is_in(decode_cached_gtid_set(row.row.gtids))
+            )
             or self.unknown_domain_in(row) is not None
-            or self.skipping_refusal(row, is_new=is_new) is not None
+            or self.error_for_same_server_id(row, is_new=is_new) is not None
         )
 
     # -- MariaDB positions ------------------------------------------------------------------
@@ -280,27 +293,29 @@ class DumpSession:
         """
         window = self._window
         if window is not None and any(place.ahead for place in window.places):
-            before = gtids_of(state.previous_gtids(file))
+            before = decode_cached_gtid_set(state.previous_gtids(file))
             for place in window.places:
-                place.begin_file(before, position_of(before, file.fallen))
+                place.begin_file(before, mariadb_position_at_end(before, file.fallen))
 
-    def needs_order(self, row: Row) -> bool:
+    def needs_transaction_order(self, row: Row) -> bool:
         """Return whether the MariaDB replica's start or stop GTID lies among the transactions of
-        this index row. The caller must then read the row's events and call `note_order`.
+        this index row. The caller must then read the row's events and call
+        `record_transaction_order`.
         """
         window = self._window
         return window is not None and any(
-            place.ahead and place.is_in(gtids_of(row.row.gtids)) for place in window.places
+            place.ahead and place.is_in(decode_cached_gtid_set(row.row.gtids))
+            for place in window.places
         )
 
-    def note_order(self, row: Row, batch: ServedBatch) -> None:
+    def record_transaction_order(self, row: Row, batch: ServedBatch) -> None:
         """Locate the MariaDB replica's start and stop GTIDs among the committed transactions of
         this index row, because the order decides which transactions are skipped.
         """
         assert self._window is not None
         self._inspected = None
         for place in self._window.places:
-            place.read(batch.runs_before(row.row.packets))
+            place.read(batch.list_name_ranges_before(row.row.packets))
 
     def _is_before_position(self) -> bool:
         """Return whether the dump has yet to reach the MariaDB replica's position in some
@@ -314,17 +329,20 @@ class DumpSession:
         None.
         """
         if self._unknown_domains:
-            for uuid in gtids_of(row.row.gtids).uuids():
-                if is_key(uuid) and split_key(uuid)[0] in self._unknown_domains:
-                    return split_key(uuid)[0]
+            for uuid in decode_cached_gtid_set(row.row.gtids).uuids():
+                if (
+                    is_mariadb_key(uuid)
+                    and split_domain_server_key(uuid)[0] in self._unknown_domains
+                ):
+                    return split_domain_server_key(uuid)[0]
         return None
 
     def check_domain(self, domain: int, ends: Mapping[int, int]) -> None:
         """Check the replica's GTID in a domain that is new to the log. Raises DumpRefusedError.
 
-        `ends` is described in `refusal_of_domain`.
+        `ends` is described in `error_for_new_domain`.
         """
-        refusal = refusal_of_domain(domain, self._unknown_domains.pop(domain), ends)
+        refusal = error_for_new_domain(domain, self._unknown_domains.pop(domain), ends)
         if refusal is not None:
             raise refused(refusal)
 
@@ -341,7 +359,7 @@ class DumpSession:
             return False
         if not self._skipping and (first or row.row.first_transaction):
             return False
-        gtids = gtids_of(row.row.gtids)
+        gtids = decode_cached_gtid_set(row.row.gtids)
         if gtids:
             if not self._has_skipped_gtids(row) or not self._excluded.contains(gtids):
                 return False
@@ -364,7 +382,7 @@ class DumpSession:
         assert row.row.file == self.file
         self._move_to_row(row.row, first, file)
         pieces: list[Piece] = []
-        for start, end, send in self._spans(row, batch, first, last):
+        for start, end, send in self._split_by_skipped_gtids(row, batch, first, last):
             if not send:
                 self._skipping = self._owes_heartbeat = True
                 continue
@@ -375,13 +393,13 @@ class DumpSession:
             pieces.append(StoredPackets(first=start, last=end))
         self.position = row.row.end_position
         if batch.event_type(last - 1) == EventType.ROTATE:
-            self._pass_rotate(pieces, batch, last - 1, file, state)
+            self._forward_rotate_event(pieces, batch, last - 1, file, state)
         if (
-            row.row.start_position == FIRST_POSITION
+            row.row.start_position == FIRST_EVENT_POSITION
             and not first
             and self._has_seen_description(batch)
         ):
-            pieces = self._with_description(pieces, batch)
+            pieces = self._replace_format_description(pieces, batch)
         if self._emptier is not None:
             pieces = self._emptier.emptied(pieces, batch, crc=self._made.crc)
         return self._adapter.adapted(pieces, batch, crc=self._made.crc) if self._adapts else pieces
@@ -401,7 +419,7 @@ class DumpSession:
         known = {each: end for each, end in had.last.items() if each not in self._unknown_domains}
         return not Position.of(before).covers(Position(known))
 
-    def _with_description(self, pieces: list[Piece], batch: ServedBatch) -> list[Piece]:
+    def _replace_format_description(self, pieces: list[Piece], batch: ServedBatch) -> list[Piece]:
         """Replace the FORMAT_DESCRIPTION in `pieces` by one that does not signal a source restart.
 
         Otherwise the replica would drop temporary tables that it still needs. A MySQL source does
@@ -418,15 +436,15 @@ class DumpSession:
     def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
         """Return whether all packets of the index row can be sent exactly as they are stored.
 
-        The packets then need not be read; call `pass_whole` after sending them. The result is False
-        for the last row of a file, which may end with a ROTATE.
+        The packets then need not be read; call `advance_past_row` after sending them. The result is
+        False for the last row of a file, which may end with a ROTATE.
         """
         each = row.row
         if first or not each.HasField("first_sequence") or row.index >= file.last_index:
             return False
         if self._adapts or self._emptier is not None:
             return False
-        if each.start_position == FIRST_POSITION and (self._has_position or self._was_here):
+        if each.start_position == FIRST_EVENT_POSITION and (self._has_position or self._was_here):
             return False
         if self._skipping or self._owes_heartbeat or each.start_position != self.position:
             return False
@@ -439,10 +457,12 @@ class DumpSession:
         if self._inspected is not row:
             self._inspected = row
             excluded = self._excluded
-            self._met = excluded is not None and excluded.meets(gtids_of(row.row.gtids))
+            self._met = excluded is not None and excluded.meets(
+                decode_cached_gtid_set(row.row.gtids)
+            )
         return self._met
 
-    def pass_whole(self, row: Row) -> None:
+    def advance_past_row(self, row: Row) -> None:
         """Advance the position past an index row that was sent completely."""
         self.position = row.row.end_position
 
@@ -456,10 +476,15 @@ class DumpSession:
         """
         missing = (row.row.first_sequence - sequence) & 0xFF
         asked_for = bool(self._request.heartbeat_period_s)
-        fits_heartbeat = self._made.beats_v2 or file.end_position <= HEARTBEAT_V1_POSITION_MAX
+        fits_heartbeat = (
+            self._made.uses_heartbeat_v2 or file.end_position <= HEARTBEAT_V1_POSITION_MAX
+        )
         if not (missing and asked_for and fits_heartbeat):
             return 0
-        if self.position == FIRST_POSITION or file.end_position - self.position < PHASE_BYTES_MIN:
+        if (
+            self.position == FIRST_EVENT_POSITION
+            or file.end_position - self.position < PHASE_BYTES_MIN
+        ):
             return 0
         if self._phased[0] == self.file and self.position - self._phased[1] < PHASE_BYTES_MIN:
             return 0
@@ -473,7 +498,7 @@ class DumpSession:
         self._phased = self.file, self.position
         return [self.heartbeat()] * count
 
-    def pieces_with_beats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
+    def parts_with_heartbeats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
         """Return all packets of the row, with `count` heartbeats before the first transaction's
         start.
         """
@@ -488,7 +513,7 @@ class DumpSession:
         self.position = end
         return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
 
-    def takes_all_after(self, visible: VisibleEnd) -> bool:
+    def can_use_shared_packets(self, visible: VisibleEnd) -> bool:
         """Return whether the client has read exactly up to `visible`, and later packets need no
         inspection for this client, so that `take` can handle them.
         """
@@ -500,7 +525,7 @@ class DumpSession:
         """Advance the position past shared packets, and return them in this client's form.
 
         Return None if the packets have to be examined row by row. Call this only if
-        `takes_all_after` is true.
+        `can_use_shared_packets` is true.
         """
         if self._skipping and not packets.begins_transaction:
             return None
@@ -509,7 +534,7 @@ class DumpSession:
             for uuid, tag, first, last in packets.runs:
                 if uuid and self._excluded.overlaps_run(uuid, tag, first, last):
                     return None
-                if unknown and is_key(uuid) and split_key(uuid)[0] in unknown:
+                if unknown and is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] in unknown:
                     return None
         self._skipping = False
         self.position = packets.end.position
@@ -520,7 +545,7 @@ class DumpSession:
             request.mariadb_capability, annotate=request.wants_annotations, crc=self._made.crc
         )
 
-    def _spans(
+    def _split_by_skipped_gtids(
         self, row: Row, batch: ServedBatch, first: int, last: int
     ) -> list[tuple[int, int, bool]]:
         excluded = self._excluded
@@ -531,7 +556,7 @@ class DumpSession:
             return [(first, last, True)]
         return batch.cut(first, last, excluded, skipping=self._skipping)
 
-    def _pass_rotate(
+    def _forward_rotate_event(
         self,
         pieces: list[Piece],
         batch: ServedBatch,
@@ -543,7 +568,9 @@ class DumpSession:
         event = batch.event(packet)
         crc_bytes = CRC_BYTES if self._made.crc else 0
         rotate = Rotate.decode(event, crc_bytes=crc_bytes)
-        served_name = self._made.announced(file, state.served_name_after(file, rotate.file_name))
+        served_name = self._made.announced(
+            file, state.get_next_served_file_name(file, rotate.file_name)
+        )
         is_sent = (
             bool(pieces) and isinstance(pieces[-1], StoredPackets) and pieces[-1].last > packet
         )
@@ -595,10 +622,10 @@ class DumpSession:
         if is_by_position and made.is_mariadb and visible.position > self.position:
             # A MariaDB replica takes no position from a heartbeat, and no event may follow the gap.
             self.position, self._owes_heartbeat = visible.position, False
-            return made.start_again(self.position)
-        return self._end_in(visible.position)
+            return made.build_position_reset(self.position)
+        return self._move_to_file_end(visible.position)
 
-    def _end_in(self, end_position: int) -> list[GeneratedEvent]:
+    def _move_to_file_end(self, end_position: int) -> list[GeneratedEvent]:
         """Return the events that move the replica to the end of the file, which may end in a
         gap.
         """
@@ -617,9 +644,9 @@ class DumpSession:
         if isinstance(self._request.gtid_set, Position) and not self._made.has_rotated:
             # After skipped events MariaDB sends the position and the replica's GTIDs there.
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
-        if self._request.counts_lengths and not self._made.has_rotated:
-            return self._made.start_again(self.position)
-        return [self.heartbeat()] if self.may_beat_early else []
+        if self._request.sums_event_lengths and not self._made.has_rotated:
+            return self._made.build_position_reset(self.position)
+        return [self.heartbeat()] if self.may_send_extra_heartbeat else []
 
     def until_reached_event(self) -> GeneratedEvent | None:
         """Return the final GTID_LIST of a dump that has reached its `until` position, or else None.
@@ -630,22 +657,24 @@ class DumpSession:
         until, window = self._request.until, self._window
         if until is None or window is None or window.until is None or window.until.ahead:
             return None
-        return self._made.gtid_list(until, self.position, UNTIL_REACHED)
+        return self._made.gtid_list(until, self.position, FLAG_UNTIL_REACHED)
 
     @property
-    def may_beat(self) -> bool:
+    def can_send_heartbeat(self) -> bool:
         """Whether a heartbeat can express the client's position."""
-        return self._made.may_beat(self.position)
+        return self._made.can_send_heartbeat(self.position)
 
     @property
-    def may_beat_early(self) -> bool:
+    def may_send_extra_heartbeat(self) -> bool:
         """Whether a heartbeat may be sent although none is due."""
         if self._made.is_mariadb and not self._request.heartbeat_period_s:
             # A MariaDB server sends no unrequested heartbeats, and mariadb-binlog fails if it gets
             # one.
             return False
-        return self._made.may_beat(self.position)
+        return self._made.can_send_heartbeat(self.position)
 
     def heartbeat(self) -> GeneratedEvent:
-        """Build a heartbeat with the client's position. Call this only if `may_beat` is true."""
+        """Build a heartbeat with the client's position. Call this only if `can_send_heartbeat` is
+        true.
+        """
         return self._made.heartbeat(self.position)

@@ -20,20 +20,20 @@ import trio
 
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, ServedState
-from kingbus.replicas.dump.next_packets import NextPackets, next_packets, next_packets_steady
+from kingbus.replicas.dump.next_packets import NextPackets, next_packets, prepare_newest_packets
 from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
-ROWS_MAX: Final = 256
+LAG_INDEX_ROWS_MAX: Final = 256
 """A dump that lags by more than this many index rows continues in its own task."""
 DUMPS_PER_ROUND: Final = 64
 """How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
 BYTES_PER_ROUND: Final = 4 << 20
 """How many bytes are sent to all dumps together before other tasks run."""
-BEAT_SECONDS: Final = 0.02
+HEARTBEAT_CHECK_SECONDS: Final = 0.02
 """The shortest interval between checks for due heartbeats, so a heartbeat may be this late."""
-EARLY_SECONDS: Final = 1.0
+HEARTBEAT_EARLY_SECONDS: Final = 1.0
 """Heartbeats that are due within this time are sent early, because each would otherwise need its
 own pass over all dumps. No heartbeat is sent before half of its period has passed.
 """
@@ -62,12 +62,12 @@ class WaitingDump(Protocol):
     def place(self) -> VisibleEnd: ...
 
     @property
-    def beats_at(self) -> float:
+    def next_heartbeat_time(self) -> float:
         """When the next heartbeat is due, on trio's clock."""
         ...
 
     @property
-    def beat_period(self) -> float:
+    def heartbeat_interval(self) -> float:
         """Seconds from the last packet to a heartbeat; infinite without heartbeats."""
         ...
 
@@ -81,7 +81,7 @@ class WaitingDump(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Waiting:
+class _WaitingDumpEntry:
     dump: WaitingDump
     task: trio.lowlevel.Task
     failure: Exception | None = None
@@ -92,7 +92,7 @@ class SharedSender:
 
     def __init__(self, log: NewestLog) -> None:
         self._log = log
-        self._waiting: dict[_Waiting, None] = {}
+        self._waiting: dict[_WaitingDumpEntry, None] = {}
         self._beats_at = math.inf  # No waiting dump needs a heartbeat before this time.
         self._until_beat = trio.CancelScope()
         self._asking = 0  # This counts the waiting dumps that request semi-sync acknowledgements.
@@ -103,13 +103,13 @@ class SharedSender:
         # If this task restarts after a failure, release the dumps, so that each handles the packets
         # that caused the failure in its own task.
         for each in tuple(self._waiting):
-            self._release(each)
+            self._wake_dump(each)
         task_status.started()
         while True:
             visible = self._log.state.visible
-            await self._send_after(visible)
+            await self._send_new_packets(visible)
             with trio.CancelScope(deadline=self._beats_at) as self._until_beat:
-                await self._log.wait_to_send(visible, self._send_steady)
+                await self._log.wait_to_send(visible, self._send_newest_batch)
             if self._until_beat.cancelled_caught:
                 await self._send_heartbeats()
 
@@ -121,11 +121,11 @@ class SharedSender:
         `take`. Exceptions of the dump's `take` and `beat` are raised here.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        if dump.place is not self._log.state.visible and not self._catch_up(dump):
+        if dump.place is not self._log.state.visible and not self._send_missed_packets(dump):
             return
-        waiting = _Waiting(dump, trio.lowlevel.current_task())
+        waiting = _WaitingDumpEntry(dump, trio.lowlevel.current_task())
         self._waiting[waiting] = None
-        self._schedule_heartbeat_check(dump.beats_at)
+        self._schedule_heartbeat_check(dump.next_heartbeat_time)
 
         def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
             del self._waiting[waiting]
@@ -139,7 +139,7 @@ class SharedSender:
         if waiting.failure is not None:
             raise waiting.failure
 
-    def _catch_up(self, dump: WaitingDump) -> bool:
+    def _send_missed_packets(self, dump: WaitingDump) -> bool:
         packets = self._next(dump.place)
         return packets is not None and dump.take(packets)
 
@@ -156,7 +156,9 @@ class SharedSender:
         if self._asking:
             self._schedule_heartbeat_check(trio.current_time() + ACK_REQUEST_SECONDS)
 
-    async def _serve(self, dumps: Sequence[_Waiting], serve: Callable[[WaitingDump], bool]) -> None:
+    async def _serve_each_dump(
+        self, dumps: Sequence[_WaitingDumpEntry], serve: Callable[[WaitingDump], bool]
+    ) -> None:
         """Call `serve` for each dump, and let other tasks run after each group of dumps."""
         self._turn_bytes = 0
         for number, each in enumerate(dumps, 1):
@@ -167,17 +169,17 @@ class SharedSender:
                 except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                     each.failure, stays = error, False
                 if not stays:
-                    self._release(each)
+                    self._wake_dump(each)
             if not number % DUMPS_PER_ROUND or self._turn_bytes >= BYTES_PER_ROUND:
                 self._turn_bytes = 0
                 await trio.lowlevel.checkpoint()
 
-    def _release(self, waiting: _Waiting) -> None:
+    def _wake_dump(self, waiting: _WaitingDumpEntry) -> None:
         """Wake a waiting dump, so that it continues in its own task."""
         del self._waiting[waiting]
         trio.lowlevel.reschedule(waiting.task)
 
-    def _send_steady(self, newest: SteadyBatch) -> bool:
+    def _send_newest_batch(self, newest: SteadyBatch) -> bool:
         """Send the log up to the end of the newest batch to all waiting dumps, without waiting.
 
         Return False, with nothing sent, if that would exceed DUMPS_PER_ROUND or BYTES_PER_ROUND.
@@ -186,7 +188,7 @@ class SharedSender:
             return True
         if len(self._waiting) > min(DUMPS_PER_ROUND, BYTES_PER_ROUND // newest.packets.nbytes):
             return False
-        place, packets = newest.before, next_packets_steady(newest)
+        place, packets = newest.before, prepare_newest_packets(newest)
         for each in tuple(self._waiting):
             if each.dump.place is newest.end:
                 continue
@@ -200,11 +202,11 @@ class SharedSender:
                     continue
             except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                 each.failure = error
-            self._release(each)
+            self._wake_dump(each)
         self._schedule_ack_requests()
         return True
 
-    async def _send_after(self, visible: VisibleEnd) -> None:
+    async def _send_new_packets(self, visible: VisibleEnd) -> None:
         """Send the new packets to every waiting dump that has not yet reached the log position
         `visible`.
         """
@@ -226,11 +228,11 @@ class SharedSender:
             return dump.take(packets)
 
         if behind := [each for each in self._waiting if each.dump.place is not visible]:
-            await self._serve(behind, take)
+            await self._serve_each_dump(behind, take)
             self._schedule_ack_requests()
 
     def _next(self, place: VisibleEnd) -> NextPackets | None:
-        rows = self._log.recent_rows(place.index - 1, ROWS_MAX)
+        rows = self._log.recent_rows(place.index - 1, LAG_INDEX_ROWS_MAX)
         return next_packets(place, self._log.state.visible, rows or (), self._log.recent_batch)
 
     async def _send_heartbeats(self) -> None:
@@ -239,8 +241,9 @@ class SharedSender:
         due = [
             each
             for each in self._waiting
-            if each.dump.beats_at <= now + min(EARLY_SECONDS, each.dump.beat_period / 2)
+            if each.dump.next_heartbeat_time
+            <= now + min(HEARTBEAT_EARLY_SECONDS, each.dump.heartbeat_interval / 2)
         ]
-        await self._serve(due, lambda dump: dump.beat())
-        soonest = min((each.dump.beats_at for each in self._waiting), default=math.inf)
-        self._beats_at = max(soonest, trio.current_time() + BEAT_SECONDS)
+        await self._serve_each_dump(due, lambda dump: dump.beat())
+        soonest = min((each.dump.next_heartbeat_time for each in self._waiting), default=math.inf)
+        self._beats_at = max(soonest, trio.current_time() + HEARTBEAT_CHECK_SECONDS)

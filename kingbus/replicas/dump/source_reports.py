@@ -12,7 +12,7 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 
-PAUSE_SECONDS: Final = 0.2
+REPORT_PAUSE_SECONDS: Final = 0.2
 """The pause between two requests for a report, however many replicas wait."""
 
 
@@ -62,9 +62,9 @@ class SourceReports:
         """
         if self._asked_at < max(moment, trio.current_time() - age_max):
             self._wanted.set()
-        return self.known_since(moment)
+        return self.cached_report_since(moment)
 
-    def known_since(self, moment: float) -> SourceReport | None:
+    def cached_report_since(self, moment: float) -> SourceReport | None:
         """Return the newest report that was requested after `moment`, without fetching a new
         one.
         """
@@ -77,4 +77,4 @@ class SourceReports:
             await self._wanted.wait()
             self._wanted, self._asked_at = trio.Event(), trio.current_time()
             self._latest = replace(await self._ask(), asked_at=self._asked_at)
-            await trio.sleep(PAUSE_SECONDS)
+            await trio.sleep(REPORT_PAUSE_SECONDS)

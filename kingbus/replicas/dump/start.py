@@ -7,13 +7,13 @@ The decision depends only on the request and the log's state, and follows MySQL'
 from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
-from kingbus.replicas.dump.gap_stops import refusal_at_gap, refusal_of_announced
+from kingbus.replicas.dump.gap_stops import error_for_file_in_gap, error_for_start_at_gap
 from kingbus.replicas.dump.mariadb_start import fit
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
 from kingbus.state.by_position import gtids_by_position
@@ -52,7 +52,7 @@ class DumpStart:
     """If set, the dump sends only the file's FORMAT_DESCRIPTION and then this error."""
 
 
-def where_to_begin(
+def decide_dump_start(
     request: DumpRequest, state: ServedState, *, caught_up: bool
 ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
     """Decide where a dump starts, or that it must wait. Raises DumpRefusedError.
@@ -62,19 +62,19 @@ def where_to_begin(
     if not state.files:
         return WaitForFirstFile()
     try:
-        return _begin(request, state)
+        return _find_dump_start(request, state)
     except PerhapsBehindError as behind:
         if caught_up:
             raise behind.refusal from None
         return ReplicaAhead(refusal=behind.refusal, extra=behind.extra)
 
 
-def _begin(request: DumpRequest, state: ServedState) -> DumpStart:
+def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
     file: FileRow | None = state.files[0]
     unknown_domains: frozenset[int] = frozenset()
-    had = request.not_needed(state.given_up)
+    had = request.gtids_to_skip(state.given_up)
     if request.file_name:
-        file = state.file_named(request.file_name)
+        file = state.find_file_by_name(request.file_name)
         if file and request.rising_names:
             names = request.rising_names()
             # A source that is itself a relay can use the same renumbered ("rising") names. The
@@ -82,33 +82,33 @@ def _begin(request: DumpRequest, state: ServedState) -> DumpStart:
             if own := names.ordinal(request.file_name):
                 file = state.file(own)
             elif had is None and names.is_ambiguous(file):
-                raise refused(errors.ambiguous_file(file.served_name, names.of(file)))
-        if file is None and (at_gap := refusal_of_announced(request, state)):
+                raise refused(errors.ambiguous_file_name_error(file.served_name, names.of(file)))
+        if file is None and (at_gap := error_for_file_in_gap(request, state)):
             raise at_gap
     elif isinstance(request.gtid_set, Position):
         fitting = fit(request.gtid_set, request, state)
         file, unknown_domains = fitting.file, fitting.unknown_domains
     elif isinstance(had, GtidSet):
-        _check_set(state, had)
-        file = state.file_before(had)
+        _check_replica_gtid_set(state, had)
+        file = state.find_start_file_for_gtids(had)
     if file is None:
         raise PerhapsBehindError(errors.unknown_dump_file())
-    if request.position < FIRST_POSITION:
+    if request.position < FIRST_EVENT_POSITION:
         raise refused(errors.position_before_first_event())
-    if at_gap := refusal_at_gap(request, had, file, state):
+    if at_gap := error_for_start_at_gap(request, had, file, state):
         raise at_gap
     if file.cut_position > request.position:
         if request.gtid_set is None:
             return _start_in_purged_part(request, file)
         return DumpStart(file=file, position=file.cut_position, unknown_domains=unknown_domains)
     if request.position > file.end_position:
-        error = errors.position_past_end()
+        error = errors.position_past_end_error()
         raise refused(error) if file.closed else PerhapsBehindError(error)
     counted = _position_across_gaps(request, file)
     # Correct the position only if the relay has renamed the file. No replica can have read that
     # name from the source, so none can have a valid position inside a gap of the file.
     certain = counted if file.served_name != file.name else 0
-    refusal = refusal_in_gap(file, request.position, counted)
+    refusal = error_for_position_in_gap(file, request.position, counted)
     if refusal is not None and not certain:
         raise refusal
     return DumpStart(
@@ -129,16 +129,16 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
         "Take a new snapshot, or start at that position to go without the changes before it"
     )
     refusal = refused(errors.fatal_dump_error(text))
-    if request.position > FIRST_POSITION:
+    if request.position > FIRST_EVENT_POSITION:
         raise refusal
     if not request.file_name:
         # The client named no file, so start at the oldest event that is still stored.
         return DumpStart(file=file, position=file.cut_position)
     # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
-    return DumpStart(file=file, position=FIRST_POSITION, refusal=refusal)
+    return DumpStart(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
 
 
-def _check_set(state: ServedState, gtids: GtidSet) -> None:
+def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
     """Raise if the replica is ahead of this log, or lacks transactions that were purged.
 
     Only the uuids of this log's sources are compared, since a replica also sends those of other
@@ -150,12 +150,12 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
         raise refused(errors.gtid_mode_not_on("OFF"))
     extra = gtids.only(source_uuids(state)).subtract(state.executed)
     if extra:
-        raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
+        raise PerhapsBehindError(errors.replica_has_more_gtids_error(str(extra)), extra)
     missing = state.purged.subtract(gtids)
     # Refuse only for purged transactions. If the missing transactions are in a later gap, the dump
     # stops there.
     if missing and missing.overlaps(purged_before_first_file(state)):
-        raise refused(errors.purged_required(str(gtids), str(missing)))
+        raise refused(errors.required_gtids_purged_error(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:
         raise refused(
@@ -181,7 +181,7 @@ def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
 
     Earlier versions of kingbus announced a gap by a heartbeat, which such a replica ignores.
     """
-    if not request.counts_lengths:
+    if not request.sums_event_lengths:
         return 0
     position = request.position
     for gap in file.gaps:
@@ -190,15 +190,17 @@ def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
     return position if request.position < position <= file.end_position else 0
 
 
-def refusal_in_gap(file: FileRow, position: int, counted: int = 0) -> DumpRefusedError | None:
+def error_for_position_in_gap(
+    file: FileRow, position: int, counted: int = 0
+) -> DumpRefusedError | None:
     """Return error 1236 if the position is in a part of the file that the relay never received."""
     for gap in file.gaps:
         if gap.start < position < gap.end:
-            return refused(_position_in_gap(file, position, gap.start, gap.end, counted))
+            return refused(_build_gap_position_error(file, position, gap.start, gap.end, counted))
     return None
 
 
-def _position_in_gap(
+def _build_gap_position_error(
     file: FileRow, position: int, start: int, end: int, counted: int
 ) -> MySQLError:
     text = (

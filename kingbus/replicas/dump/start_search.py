@@ -14,43 +14,57 @@ from typing import Final, Protocol, runtime_checkable
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION, EventHeader
-from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row, gtids_of
-from kingbus.replicas.dump.head_start import CLOCK_SECONDS, HeadStart, Prospect
-from kingbus.replicas.dump.output import DumpSink, Output
+from kingbus.relay.served_rows import (
+    PurgedWhileReadingError,
+    ReadableBinlog,
+    Row,
+    decode_cached_gtid_set,
+)
+from kingbus.replicas.dump.head_start import (
+    CLOCK_TOLERANCE_SECONDS,
+    AheadReplicaTracker,
+    ArrivalForecast,
+)
+from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.request import (
-    CATCHING_UP,
+    STATE_CATCHING_UP,
     WAITING_FOR_FIRST_FILE,
     WAITING_FOR_SOURCE,
     DumpProgress,
     DumpRequest,
     refused,
 )
-from kingbus.replicas.dump.same_server import refusal_at_start
+from kingbus.replicas.dump.same_server import error_for_duplicate_identity
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
-from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, refusal_in_gap
+from kingbus.replicas.dump.start import (
+    DumpStart,
+    ReplicaAhead,
+    WaitForFirstFile,
+    error_for_position_in_gap,
+)
 from kingbus.sql.replica_status import ReceiverRow
 from kingbus.state.changes import VisibleEnd
 
 CATCH_UP_SECONDS_MAX: Final = 30.0
 """Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
 nobody can say whether the source has its transactions."""
-RETRY_SECONDS: Final = 0.5
+CATCH_UP_RETRY_SECONDS: Final = 0.5
 """The pause between attempts to catch up while the cluster has no leader."""
-POLL_SECONDS: Final = (0.02, 1.0)
-REPORT_SECONDS: Final = (0.5, 5.0)
+POLL_INTERVAL_RANGE_SECONDS: Final = (0.02, 1.0)
+REPORT_INTERVAL_RANGE_SECONDS: Final = (0.5, 5.0)
 """The shortest and longest interval between checks of a waiting replica (POLL_SECONDS), and between
 reports about the source (REPORT_SECONDS). Both grow with the time that the replica has waited.
 """
-ANSWER_SECONDS_MAX: Final = 1.0
+REPORT_WAIT_SECONDS_MAX: Final = 1.0
 """How long a dump that could otherwise start waits for a report about the source."""
-ROWS: Final = 256
+INDEX_ROWS_PER_READ: Final = 256
 
 
 class ServedIdentity(Protocol):
@@ -91,7 +105,7 @@ class StartSearch:
 
     def __init__(
         self,
-        relay: Readable,
+        relay: ReadableBinlog,
         request: DumpRequest,
         *,
         identity: ServedIdentity,
@@ -104,11 +118,11 @@ class StartSearch:
         self._relay = relay
         self._request = request
         self._progress = progress
-        self._out = Output(sink, progress, gather_bytes=0, marks=request.semi_sync)
+        self._out = DumpOutput(sink, progress, gather_bytes=0, marks=request.semi_sync)
         self._reports = reports
         self._arrived = trio.current_time()
         self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
-        self._head_start: HeadStart | None = None
+        self._head_start: AheadReplicaTracker | None = None
         # These are the GTIDs that the replica had and the log lacked at the last check.
         self._extra: GtidSet | None = None
         # This is the index of the last readable Raft log entry at the last check.
@@ -128,9 +142,9 @@ class StartSearch:
             out_of_time = trio.current_time() >= self._give_up_at
             match await self._start(caught_up=node is None):
                 case DumpStart() as begin:
-                    refusal = await self._equal_to_source()
+                    refusal = await self._error_if_same_as_source()
                     if refusal is None:
-                        await self._check_arrived(begin)
+                        await self._verify_arrived_transactions(begin)
                         if node is not None and self._request.non_blocking and not is_current:
                             await _learn_last_commit(node)
                         return await self._settled(begin)
@@ -141,7 +155,7 @@ class StartSearch:
                     ):
                         raise refused(refusal)
                     if is_current:
-                        await self._hold(visible)
+                        await self._keep_replica_waiting(visible)
                     else:
                         # This node may lag, and the cluster may have changed its source meanwhile.
                         is_current = await self._catch_up(node, seconds_max)
@@ -149,16 +163,16 @@ class StartSearch:
                     if self._request.non_blocking:
                         return None
                     self._progress.state = WAITING_FOR_FIRST_FILE
-                    await self._relay.wait_beyond(visible)
+                    await self._relay.wait_for_new_events(visible)
                 case ReplicaAhead() as behind if is_current:
                     self._refuse_unless_waiting(behind, seconds_max)
-                    await self._hold(visible)
+                    await self._keep_replica_waiting(visible)
                 case ReplicaAhead() if out_of_time:
                     # After this error a replica reconnects; error 1236 would stop it for good.
-                    raise refused(errors.not_received_yet())
+                    raise refused(errors.replica_ahead_retry_error())
                 case ReplicaAhead():
                     assert node is not None
-                    self._progress.state = CATCHING_UP
+                    self._progress.state = STATE_CATCHING_UP
                     is_current = await self._catch_up(node, seconds_max)
 
     # -- ahead of the whole cluster ---------------------------------------------------------
@@ -170,47 +184,49 @@ class StartSearch:
         if self._reports is None:
             raise behind.refusal
         state, now = self._relay.state, trio.current_time()
-        self._head_start = self._head_start or HeadStart(state, self._arrived)
+        self._head_start = self._head_start or AheadReplicaTracker(state, self._arrived)
         self._extra, self._seen_index = behind.extra, state.visible.index
-        report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+        report = self._reports.since(
+            self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+        )
         if report is None:
             return
-        prospect = self._head_start.prospect(behind.extra, report, state)
-        if prospect is Prospect.NEVER:
+        prospect = self._head_start.forecast_arrival(behind.extra, report, state)
+        if prospect is ArrivalForecast.NEVER:
             raise behind.refusal
         # A non-blocking client does not wait indefinitely for a stalled relay.
-        may_stay = prospect is Prospect.COMING and not self._request.non_blocking
-        if may_stay or prospect is Prospect.PENDING:
+        may_stay = prospect is ArrivalForecast.COMING and not self._request.non_blocking
+        if may_stay or prospect is ArrivalForecast.PENDING:
             self._give_up_at = now + seconds_max
         elif now >= self._give_up_at:
-            raise refused(errors.not_received_yet())
+            raise refused(errors.replica_ahead_retry_error())
 
-    def _pause(self, limits: tuple[float, float]) -> float:
+    def _backoff_seconds(self, limits: tuple[float, float]) -> float:
         return min(max(limits[0], (trio.current_time() - self._arrived) / 4), limits[1])
 
     @property
-    def _next_poll(self) -> float:
-        return trio.current_time() + self._pause(POLL_SECONDS)
+    def _next_poll_time(self) -> float:
+        return trio.current_time() + self._backoff_seconds(POLL_INTERVAL_RANGE_SECONDS)
 
     @property
-    def _beats_at(self) -> float:
+    def _next_heartbeat_time(self) -> float:
         period = self._request.heartbeat_period_s
-        if not period or self._request.checksum is None or not self.session.may_beat:
+        if not period or self._request.checksum is None or not self.session.can_send_heartbeat:
             return math.inf
-        return self._out.sent_at + max(period, POLL_SECONDS[0])
+        return self._out.sent_at + max(period, POLL_INTERVAL_RANGE_SECONDS[0])
 
-    async def _hold(self, visible: VisibleEnd) -> None:
+    async def _keep_replica_waiting(self, visible: VisibleEnd) -> None:
         """Keep the replica waiting until the log has grown or the next check is due."""
         self._progress.state = WAITING_FOR_SOURCE
         await self._keep_alive()
-        with trio.move_on_at(min(self._beats_at, self._next_poll)):
-            await self._relay.wait_beyond(visible)
+        with trio.move_on_at(min(self._next_heartbeat_time, self._next_poll_time)):
+            await self._relay.wait_for_new_events(visible)
 
     async def _keep_alive(self) -> None:
         """Send a heartbeat if one is due, preceded once by the opening events that replicas
         require.
         """
-        if trio.current_time() < self._beats_at:
+        if trio.current_time() < self._next_heartbeat_time:
             return
         if not self._is_held:
             request, file = self._request, self._relay.state.files[-1]
@@ -219,19 +235,19 @@ class StartSearch:
                 description = (await self._relay.read_start(file)).event(0)
             names = request.rising_names
             name = request.file_name or (file.served_name if names is None else names().of(file))
-            position = request.position if request.file_name else FIRST_POSITION
+            position = request.position if request.file_name else FIRST_EVENT_POSITION
             self._out.add(self.session.hold(name, position, file, description))
             self._is_held = True
-        await self._out.send([self.session.heartbeat()] if self.session.may_beat else [])
+        await self._out.send([self.session.heartbeat()] if self.session.can_send_heartbeat else [])
 
-    async def _check_arrived(self, begin: DumpStart) -> None:
+    async def _verify_arrived_transactions(self, begin: DumpStart) -> None:
         """Raise DumpRefusedError if the transactions that arrived are not the replica's own.
 
         Only the replica's GTIDs or position are known. But a transaction that was written after the
         replica connected cannot be one that the replica already had.
         """
         head_start, extra = self._head_start, self._extra
-        if head_start is None or head_start.is_assured(self._relay.state):
+        if head_start is None or head_start.is_confirmed_by_source(self._relay.state):
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
@@ -239,27 +255,29 @@ class StartSearch:
             # name needs no check.
             names_epoch = self._request.file_name != begin.file.served_name
             if not names_epoch and head_start.is_of_other_source(begin.file):
-                raise refused(errors.replaced_meanwhile(what))
+                raise refused(errors.replica_diverged_error(what))
         else:
-            what, written = f"'{extra}'", await self._time_of(extra)
-        if trio.current_time() - self._arrived <= CLOCK_SECONDS:
+            what, written = f"'{extra}'", await self._last_timestamp_of_gtids(extra)
+        if trio.current_time() - self._arrived <= CLOCK_TOLERANCE_SECONDS:
             # The replica has only just connected, so a later event timestamp could only be due to a
             # different clock.
             return
         if head_start.arrived_at_source is None:
-            head_start.note_clock(await self._wait_for_source_report() or self._own_clock)
+            head_start.record_source_clock(await self._wait_for_source_report() or self._own_clock)
         if head_start.is_later(written):
-            raise refused(errors.replaced_meanwhile(what))
+            raise refused(errors.replica_diverged_error(what))
 
     async def _wait_for_source_report(self) -> SourceReport | None:
         """Return a report that the source has answered, or None after ANSWER_SECONDS_MAX."""
         assert self._reports is not None
-        with trio.move_on_after(ANSWER_SECONDS_MAX):
+        with trio.move_on_after(REPORT_WAIT_SECONDS_MAX):
             while True:
-                report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+                report = self._reports.since(
+                    self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+                )
                 if report is not None and (report.coming is not None or not report.has_source):
                     return report if report.has_source else None
-                await trio.sleep(POLL_SECONDS[0])
+                await trio.sleep(POLL_INTERVAL_RANGE_SECONDS[0])
         return None
 
     async def _start(self, *, caught_up: bool) -> DumpStart | ReplicaAhead | WaitForFirstFile:
@@ -284,10 +302,10 @@ class StartSearch:
                 gtid = str(Position({domain: had.last[domain]}))
                 server, sequence = had.last[domain]
                 extra = GtidSet()
-                extra.add(key_of(domain, server), "", sequence, sequence)
+                extra.add(make_domain_server_key(domain, server), "", sequence, sequence)
                 if report.coming.contains(extra):
                     return ReplicaAhead(
-                        refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra
+                        refusal=refused(errors.mariadb_gtid_not_in_log_error(gtid)), extra=extra
                     )
         return found
 
@@ -299,20 +317,25 @@ class StartSearch:
         transactions. The log records the skip a moment later, and never while a cluster member runs
         an earlier version.
         """
-        file = self._relay.state.file_named(self._request.file_name)
+        file = self._relay.state.find_file_by_name(self._request.file_name)
         if self._reports is None or file is None:
             return None
-        report = self._reports.known_since(self._arrived)
+        report = self._reports.cached_report_since(self._arrived)
         if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
             return DumpStart(file=file, position=self._request.position)
         return None
 
-    async def _time_of(self, gtids: GtidSet) -> int:
+    async def _last_timestamp_of_gtids(self, gtids: GtidSet) -> int:
         """Return the timestamp of the last of these newly arrived transactions, or 0 if unknown."""
         last: Row | None = None
         after, end = self._seen_index - 1, self._relay.state.visible.index
-        while after < end and (rows := await self._relay.read_rows(after, ROWS, join_after=after)):
-            last = next((row for row in rows[::-1] if gtids.meets(gtids_of(row.row.gtids))), last)
+        while after < end and (
+            rows := await self._relay.read_rows(after, INDEX_ROWS_PER_READ, join_after=after)
+        ):
+            last = next(
+                (row for row in rows[::-1] if gtids.meets(decode_cached_gtid_set(row.row.gtids))),
+                last,
+            )
             after = rows[-1].index
         if last is None:
             return 0
@@ -325,10 +348,10 @@ class StartSearch:
 
     # -- the start --------------------------------------------------------------------------
 
-    async def _equal_to_source(self) -> MySQLError | None:
+    async def _error_if_same_as_source(self) -> MySQLError | None:
         identity = self._identity
         receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
-        return await refusal_at_start(self._relay, self._request, receiver)
+        return await error_for_duplicate_identity(self._relay, self._request, receiver)
 
     def _is_not_former_primary(self) -> bool:
         """Return whether a replica with the source's identity is known not to be a former primary.
@@ -338,7 +361,9 @@ class StartSearch:
         """
         if self._reports is None:
             return True
-        report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+        report = self._reports.since(
+            self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+        )
         return report is not None and (
             not report.has_source
             or report.primary_id == self._request.server_id
@@ -349,16 +374,16 @@ class StartSearch:
         """Choose between the requested position and the position corrected for gaps
         (`begin.counted`), by checking at which of them an event starts.
         """
-        if not begin.counted or await self._begins_event(begin.file, begin.position):
+        if not begin.counted or await self._is_event_start(begin.file, begin.position):
             return begin
-        if await self._begins_event(begin.file, begin.counted):
+        if await self._is_event_start(begin.file, begin.counted):
             return replace(begin, position=begin.counted)
-        refusal = refusal_in_gap(begin.file, begin.position)
+        refusal = error_for_position_in_gap(begin.file, begin.position)
         if refusal is not None:
             raise refusal
         return begin
 
-    async def _begins_event(self, file: FileRow, position: int) -> bool:
+    async def _is_event_start(self, file: FileRow, position: int) -> bool:
         """Return whether an event starts at this position, or the next event to arrive will."""
         try:
             row = await self._relay.find_row(file, position)
@@ -369,7 +394,7 @@ class StartSearch:
             batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
             return False  # The file was purged meanwhile, which the dump itself will report.
-        return batch.packet_at(position) is not None
+        return batch.find_packet_at_position(position) is not None
 
     async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
         """Wait until this node has applied all committed entries. Return False if that fails."""
@@ -380,8 +405,8 @@ class StartSearch:
                 await node.wait_applied(await node.read_index())
             except KingbusError:
                 # Even without a leader, the entries that the replica needs may still arrive.
-                with trio.move_on_after(RETRY_SECONDS):
-                    await self._relay.wait_beyond(visible)
+                with trio.move_on_after(CATCH_UP_RETRY_SECONDS):
+                    await self._relay.wait_for_new_events(visible)
             else:
                 return True
         return False
@@ -393,5 +418,5 @@ async def _learn_last_commit(node: ClusterReads) -> None:
     A follower that had no readers may not know of the last commit yet. Without a leader, the node
     serves the log that it has.
     """
-    with trio.move_on_after(RETRY_SECONDS), suppress(KingbusError):
+    with trio.move_on_after(CATCH_UP_RETRY_SECONDS), suppress(KingbusError):
         await node.wait_applied(await node.read_index())

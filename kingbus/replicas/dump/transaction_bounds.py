@@ -1,21 +1,21 @@
 """Finds the start and the end of the transaction that a filtered dump is in."""
 
 from kingbus.binlog.gtid import format_gtid
-from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_key
 from kingbus.filtering import kinds
 from kingbus.filtering.outbox import NeedsGtidsError, UnfilterableError, WrongTablesError
-from kingbus.filtering.refusals import refusal_text
+from kingbus.filtering.refusals import format_filter_refusal
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
+from kingbus.relay.served_rows import PurgedWhileReadingError, ReadableBinlog, Row
 from kingbus.replicas.dump.request import DumpRefusedError, refused
 
-_ROWS = 256
+_INDEX_ROWS_PER_READ = 256
 
 
-async def start_around(
-    relay: Readable, file: FileRow, row: Row, position: int
+async def find_transaction_start(
+    relay: ReadableBinlog, file: FileRow, row: Row, position: int
 ) -> tuple[int, int, int] | None:
     """Return the entry index, packet and position at which the transaction around `position`
     starts.
@@ -23,9 +23,9 @@ async def start_around(
     `position` must be in `row`. Return None if it lies between transactions.
     """
     batch = await relay.read_batch(row)
-    packet = batch.packet_at(position)
+    packet = batch.find_packet_at_position(position)
     if packet is not None:
-        is_of_file = kinds.OF_TYPE[batch.event_type(packet)] == kinds.FILE
+        is_of_file = kinds.KIND_OF_EVENT_TYPE[batch.event_type(packet)] == kinds.FILE
         if is_of_file or packet in batch.transaction_packets:
             return None
     elif position >= row.row.end_position and not _ends_in_transaction(row, batch):
@@ -45,14 +45,14 @@ def _ends_in_transaction(row: Row, batch: ServedBatch) -> bool:
     return row.row.packets == batch.count and batch.meta.ends_in_transaction
 
 
-async def _row_before(relay: Readable, file: FileRow, row: Row) -> Row:
+async def _row_before(relay: ReadableBinlog, file: FileRow, row: Row) -> Row:
     found = await relay.find_row(file, row.row.start_position - 1)
     if found is None or found.index >= row.index:
         raise PurgedWhileReadingError("the start of a transaction is purged")
     return found
 
 
-async def end_after(relay: Readable, row: Row, packet: int) -> int:
+async def find_transaction_end(relay: ReadableBinlog, row: Row, packet: int) -> int:
     """Return the first position between transactions after this packet of an index row."""
     rows: list[Row] = []
     while True:
@@ -61,7 +61,7 @@ async def end_after(relay: Readable, row: Row, packet: int) -> int:
             if packet < start < row.row.packets:
                 return batch.position_of(start)
         if _ends_in_transaction(row, batch):
-            rows = rows or await relay.read_rows(row.index, _ROWS)
+            rows = rows or await relay.read_rows(row.index, _INDEX_ROWS_PER_READ)
         if not rows or not _ends_in_transaction(row, batch):
             return row.row.end_position
         row, rows, packet = rows[0], rows[1:], -1
@@ -81,13 +81,19 @@ def unfilterable(
     name, way = f"before {file}:{end}", f"start at position {end} of {file}"
     if transaction is not None and transaction[0]:
         name = format_gtid(*transaction)
-        if by_gtid and is_key(transaction[0]):
+        if by_gtid and is_mariadb_key(transaction[0]):
             way = "put its GTID into the client's position (gtid_slave_pos)"
         elif by_gtid:
             way = "add its GTID to yours (on a replica: commit an empty transaction)"
     way = f"make its changes to your tables by hand, and {way}"
     if isinstance(reason, NeedsGtidsError) and transaction is not None and transaction[0]:
-        option = "MASTER_USE_GTID=slave_pos" if is_key(transaction[0]) else "SOURCE_AUTO_POSITION=1"
+        option = (
+            "MASTER_USE_GTID=slave_pos"
+            if is_mariadb_key(transaction[0])
+            else "SOURCE_AUTO_POSITION=1"
+        )
         way = f"and connect by GTID ({option})"
-    text = refusal_text(name, str(reason), "" if isinstance(reason, WrongTablesError) else way)
+    text = format_filter_refusal(
+        name, str(reason), "" if isinstance(reason, WrongTablesError) else way
+    )
     return refused(errors.fatal_dump_error(text))

@@ -17,37 +17,41 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay.contents import (
     Contents,
+    find_statements_with_words,
+    get_packet_event_types,
+    locate_batch_statements,
     may_have_statement,
-    statements_in,
-    statements_with,
-    types_of,
 )
-from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable
+from kingbus.relay.served_rows import (
+    ARCHIVED_ROW_INDEX_BASE,
+    PurgedWhileReadingError,
+    ReadableBinlog,
+)
 from kingbus.relay.walk import FilteredWalk, Step
-from kingbus.replicas.dump.prepared_search import ARCHIVED_FILES_MAX
-from kingbus.statements.side_effects import WORDS, SideEffects
+from kingbus.replicas.dump.prepared_search import SEARCHED_ARCHIVE_FILES_MAX
+from kingbus.statements.side_effects import VIEW_AND_TRIGGER_KEYWORDS, SideEffects
 from kingbus.statements.statement import statement_of
 
-_RETRIES: Final = 3
+_RETRIES_AFTER_PURGE: Final = 3
 
 
-async def side_effects_before(
-    log: Readable, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
+async def find_views_and_triggers(
+    log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
 ) -> SideEffects:
     """Collect the views and triggers that the log creates before `end`, a file ordinal and
     position.
 
     `pause` is called between the steps of the search.
     """
-    for _ in range(_RETRIES):
+    for _ in range(_RETRIES_AFTER_PURGE):
         # Search again after a purge, because the oldest file may be purged at any time.
         with suppress(PurgedWhileReadingError):
-            return await _search(log, end, pause)
-    return await _search(log, end, pause)
+            return await _scan_log_for_triggers(log, end, pause)
+    return await _scan_log_for_triggers(log, end, pause)
 
 
-async def _search(
-    log: Readable, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
+async def _scan_log_for_triggers(
+    log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
 ) -> SideEffects:
     found = SideEffects()
 
@@ -55,21 +59,25 @@ async def _search(
         return may_have_statement(gtids, contents, found.words)
 
     files = [each for each in log.state.files if each.ordinal <= end[0]]
-    archived = sum(each.first_index >= INDEX_BASE for each in files)
-    steps = FilteredWalk(log, files[max(archived - ARCHIVED_FILES_MAX, 0) :], needs, end=end)
+    archived = sum(each.first_index >= ARCHIVED_ROW_INDEX_BASE for each in files)
+    steps = FilteredWalk(
+        log, files[max(archived - SEARCHED_ARCHIVE_FILES_MAX, 0) :], needs, end=end
+    )
     while (step := await steps.next()) is not None:
         if step.parts:
-            await log.in_thread(partial(_read, step, found))
+            await log.in_thread(partial(_collect_trigger_statements, step, found))
         await pause()
     return found
 
 
-def _read(step: Step, found: SideEffects) -> None:
+def _collect_trigger_statements(step: Step, found: SideEffects) -> None:
     crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
     for row, batch in step.parts:
-        types = types_of(batch, row.row.packets)
-        plain = statements_in(batch, types, crc_bytes=crc_bytes)[0]
+        types = get_packet_event_types(batch, row.row.packets)
+        plain = locate_batch_statements(batch, types, crc_bytes=crc_bytes)[0]
         packets = np.union1d(plain, np.flatnonzero(types == EventType.QUERY_COMPRESSED))
-        for _, event in statements_with(WORDS, batch, packets, crc_bytes=crc_bytes):
+        for _, event in find_statements_with_words(
+            VIEW_AND_TRIGGER_KEYWORDS, batch, packets, crc_bytes=crc_bytes
+        ):
             with suppress(MalformedEventError):
                 found.take(statement_of(event))

@@ -23,23 +23,23 @@ class ReplicaBalancer:
         self._nodes: Sequence[SourceNode] = ()
         self._moves: Mapping[str, str] = {}
 
-    def node_for(self, replica: str, nodes: Sequence[SourceNode]) -> str:
+    def preferred_node_for_replica(self, replica: str, nodes: Sequence[SourceNode]) -> str:
         """Return the name of the node to which the replica should move, or "" if it may stay."""
         if nodes != self._nodes:
-            self._nodes, self._moves = nodes, moves(nodes)
+            self._nodes, self._moves = nodes, plan_replica_moves(nodes)
         return self._moves.get(replica, "")
 
 
-def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
+def plan_replica_moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     """Return the replicas that have to move, each with the name of its new node."""
-    can_take = [node for node in nodes if node.takes_replicas]
+    can_take = [node for node in nodes if node.accepts_new_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
         # Move no replica if no node accepts replicas, or if a node of an earlier version does not
         # report its replicas.
         return {}
-    alike = _indistinguishable(nodes)
-    moving = _in_order(
+    alike = _find_ambiguous_replicas(nodes)
+    moving = _sort_by_stable_hash(
         replica for node in nodes if node not in takers for replica in node.replicas or ()
     )
     held = {node.name: len(node.replicas or ()) for node in takers}
@@ -50,30 +50,32 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     for place, node in enumerate(order):
         room[node.name] = share + (place < left) - held[node.name]
         if room[node.name] < 0:
-            may_go = _in_order(set(node.replicas or ()) - alike)[: -room[node.name]]
+            may_go = _sort_by_stable_hash(set(node.replicas or ()) - alike)[: -room[node.name]]
             room[node.name] += len(may_go)
             moving += may_go
     found = {}
     for replica in moving:
         # Replicas that cannot be told apart must all be sent to the same node.
         if replica in alike:
-            found[replica] = max(takers, key=lambda node: _rank(f"{replica} {node.name}")).name
+            found[replica] = max(
+                takers, key=lambda node: _stable_hash(f"{replica} {node.name}")
+            ).name
         else:
             found[replica] = max(room, key=lambda name: room[name])
             room[found[replica]] -= 1
     return found
 
 
-def _indistinguishable(nodes: Sequence[SourceNode]) -> set[str]:
+def _find_ambiguous_replicas(nodes: Sequence[SourceNode]) -> set[str]:
     """Return the replicas that cannot be told apart, because they share one address."""
     count = Counter(replica for node in nodes for replica in node.replicas or ())
     return {replica for replica, times in count.items() if times > 1}
 
 
-def _in_order(replicas: Iterable[str]) -> list[str]:
+def _sort_by_stable_hash(replicas: Iterable[str]) -> list[str]:
     """Sort the replicas into an order that is the same on all nodes."""
-    return sorted(replicas, key=_rank)
+    return sorted(replicas, key=_stable_hash)
 
 
-def _rank(text: str) -> bytes:
+def _stable_hash(text: str) -> bytes:
     return hashlib.blake2s(text.encode(), digest_size=8).digest()

@@ -16,24 +16,24 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from kingbus.beat import next_beat
+from kingbus.beat import next_aligned_time
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.retention.protocols import MemberCalls
 
 _log = get_logger("binlog_server")
 
-CALL_METHOD: Final = "replicas"
-DRAIN_METHOD: Final = "drain"
+REPLICA_REPORT_RPC_METHOD: Final = "replicas"
+DRAIN_RPC_METHOD: Final = "drain"
 CALL_SECONDS_MAX: Final = 2.0
-POLL_SECONDS: Final = 1.0
+CHANGE_POLL_SECONDS: Final = 1.0
 """The interval between checks for changes of this node's replicas and state."""
 LEAVE_SECONDS_MAX: Final = 6.0
 """How long a listener waits for its replicas to leave. They request the list every five seconds."""
 LEAVE_POLL_SECONDS: Final = 0.05
 REMOVAL_SECONDS_MAX: Final = 10.0
 """If the removal of a member fails, it accepts replicas again after this time."""
-STUCK_SECONDS: Final = 30.0
+STORAGE_FAULT_HOLD_SECONDS: Final = 30.0
 """A node that could not store transactions keeps reporting the fault for this long, so that a disk
 that stalls again and again does not send replicas back and forth.
 """
@@ -46,7 +46,7 @@ class Listener(Protocol):
         """Return the identifier (`Session.replica`) of each replica that has a dump."""
         ...
 
-    def has_followers(self) -> bool:
+    def has_movable_replicas(self) -> bool:
         """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
         ...
 
@@ -89,7 +89,7 @@ class MemberReport:
         )
 
 
-class Neighbours:
+class ReplicaLocations:
     """Keeps track of the replicas and listeners of all members.
 
     Start `run` in the member's nursery, and answer CALL_METHOD with `handle_call`. `listeners`
@@ -133,7 +133,7 @@ class Neighbours:
     def is_leaving(self, member: int, channel: int) -> bool:
         """Return whether the member is about to close this channel's listener."""
         if member == self._member_id:
-            return channel in self._own_leaving()
+            return channel in self._own_closing_channels()
         report = self._heard.get(member)
         return report is not None and channel in report.leaving
 
@@ -146,9 +146,9 @@ class Neighbours:
 
     def _own(self) -> MemberReport:
         replicas = {channel: each.attached() for channel, each in self._listeners().items()}
-        return MemberReport(replicas, self._own_leaving(), self.is_stuck(self._member_id))
+        return MemberReport(replicas, self._own_closing_channels(), self.is_stuck(self._member_id))
 
-    def _own_leaving(self) -> Collection[int]:
+    def _own_closing_channels(self) -> Collection[int]:
         is_drained = trio.current_time() < self._drained_until
         return self._leaving | set(self._listeners()) if is_drained else frozenset(self._leaving)
 
@@ -166,7 +166,7 @@ class Neighbours:
             while True:
                 self._changed = trio.Event()
                 if self._has_fault():
-                    self._stuck_until = trio.current_time() + STUCK_SECONDS
+                    self._stuck_until = trio.current_time() + STORAGE_FAULT_HOLD_SECONDS
                 body, connected = self._own().encode(), set(self._connected())
                 for known in (self._heard, self._sent):
                     for member in known.keys() - connected:
@@ -175,12 +175,14 @@ class Neighbours:
                     if self._sent.get(member) != body:
                         telling.add(member)
                         nursery.start_soon(tell, member, body)
-                with trio.move_on_at(next_beat(POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_time(CHANGE_POLL_SECONDS)):
                     await self._changed.wait()
 
     async def _send_report(self, member: int, body: bytes) -> None:
         try:
-            reply = await self._transport.call(member, CALL_METHOD, body, timeout=CALL_SECONDS_MAX)
+            reply = await self._transport.call(
+                member, REPLICA_REPORT_RPC_METHOD, body, timeout=CALL_SECONDS_MAX
+            )
             # Use the reply only if the member has sent no report yet. Its own reports arrive in
             # order, whereas a reply might be out of order.
             if reply.status == 200 and member not in self._heard:
@@ -204,13 +206,13 @@ class Neighbours:
 
     # Leaving -------------------------------------------------------------------------------------
 
-    async def send_away(self, channels: Collection[int]) -> None:
+    async def move_replicas_away(self, channels: Collection[int]) -> None:
         """Send the replicas of these channels to other nodes; returns when they are gone.
 
         Only replicas that keep a list of the nodes leave, and only while another node accepts them.
         """
         self._leaving |= set(channels)
-        await self._wait_gone(channels)
+        await self._wait_until_replicas_leave(channels)
 
     async def drain(self, member: int) -> None:
         """Make a member that will be removed send its replicas away.
@@ -222,29 +224,29 @@ class Neighbours:
         elif member in self._connected():
             seconds = LEAVE_SECONDS_MAX + CALL_SECONDS_MAX
             try:
-                await self._transport.call(member, DRAIN_METHOD, timeout=seconds)
+                await self._transport.call(member, DRAIN_RPC_METHOD, timeout=seconds)
             except KingbusError as error:
                 _log.info("a member keeps its replicas", member=f"{member:x}", why=str(error))
 
     async def handle_drain_call(self, _caller: int, _body: bytes) -> bytes:
         """Send the replicas away, because this member is about to be removed."""
         self._drained_until = trio.current_time() + LEAVE_SECONDS_MAX + REMOVAL_SECONDS_MAX
-        await self._wait_gone(self._listeners())
+        await self._wait_until_replicas_leave(self._listeners())
         self._drained_until = trio.current_time() + REMOVAL_SECONDS_MAX
         return b""
 
-    async def _wait_gone(self, channels: Collection[int]) -> None:
+    async def _wait_until_replicas_leave(self, channels: Collection[int]) -> None:
         self._changed.set()
         give_up_at = trio.current_time() + LEAVE_SECONDS_MAX
-        while self._can_wait(channels):
+        while self._has_movable_replicas(channels):
             if trio.current_time() > give_up_at:
                 _log.info("a listener closes with attached replicas that could use another node")
                 return
             await trio.sleep(LEAVE_POLL_SECONDS)
 
-    def _can_wait(self, channels: Collection[int]) -> bool:
+    def _has_movable_replicas(self, channels: Collection[int]) -> bool:
         listeners = [each for channel, each in self._listeners().items() if channel in channels]
-        return any(each.has_followers() and each.can_send_away() for each in listeners)
+        return any(each.has_movable_replicas() and each.can_send_away() for each in listeners)
 
     def stay(self, channel: int) -> None:
         """Stop announcing that the channel's listener is leaving, since it has closed or stays

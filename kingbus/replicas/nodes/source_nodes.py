@@ -9,38 +9,38 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member, PeerAddress
 from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.replicas.nodes.neighbours import Neighbours
+from kingbus.replicas.nodes.neighbours import ReplicaLocations
 from kingbus.sql.source_list import SourceNode
 from kingbus.state.relay_state import RelayState
 
-ALONE_SECONDS: Final = 15.0
+ISOLATED_REFUSAL_SECONDS: Final = 15.0
 """A node without a majority sends its replicas away for this long, so that they find a better node.
 If replicas still connect afterwards, there may be no better node, and they get the stored log.
 """
-RECHECK_SECONDS: Final = 600.0
+ISOLATION_RECHECK_SECONDS: Final = 600.0
 """A node without a majority sends its replicas away again after this time, because other nodes may
 have a majority that this node cannot reach.
 """
 
 
-class Isolation:
+class IsolationPolicy:
     """Decides whether a node without a majority serves replicas. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._since: float | None = None
 
-    def serves(self, *, has_majority: bool) -> bool:
+    def should_serve_replicas(self, *, has_majority: bool) -> bool:
         """Return whether this node serves replicas now."""
         if has_majority:
             self._since = None
             return True
         if self._since is None:
             self._since = self._clock()
-        return (self._clock() - self._since) % RECHECK_SECONDS >= ALONE_SECONDS
+        return (self._clock() - self._since) % ISOLATION_RECHECK_SECONDS >= ISOLATED_REFUSAL_SECONDS
 
 
-def listening(
+def iter_listener_addresses(
     state: RelayState, cluster: Cluster, attributes: Mapping[int, MemberAttributes]
 ) -> Iterator[tuple[Member, Address]]:
     """Yield each member with a started listener, and the address at which replicas reach it.
@@ -54,7 +54,7 @@ def listening(
         if server is None or not server.started:
             continue
         address = Address.parse(server.address)
-        advertised = _advertised(attributes.get(member.id), state.channel)
+        advertised = _advertised_address(attributes.get(member.id), state.channel)
         if advertised is not None:
             address = Address(host=advertised.host, port=advertised.port or address.port)
         elif address.is_wildcard and member.has_peer_port:
@@ -63,7 +63,7 @@ def listening(
         yield member, address
 
 
-def _advertised(attributes: MemberAttributes | None, channel: int) -> Address | None:
+def _advertised_address(attributes: MemberAttributes | None, channel: int) -> Address | None:
     """Return the address that the member advertises for the channel. Port 0 means the listener's
     port.
     """
@@ -87,8 +87,8 @@ def source_nodes(
     status: NodeStatus,
     *,
     attributes: Mapping[int, MemberAttributes],
-    neighbours: Neighbours,
-    isolation: Isolation,
+    neighbours: ReplicaLocations,
+    isolation: IsolationPolicy,
 ) -> list[SourceNode]:
     """Return the nodes that have a started listener, each with its state as this node knows it.
 
@@ -99,7 +99,7 @@ def source_nodes(
     up = status.up
     voters = set(cluster.voters)
     has_majority = 2 * len(voters & up) > len(voters)
-    serves = isolation.serves(has_majority=has_majority)
+    serves = isolation.should_serve_replicas(has_majority=has_majority)
     nodes = {
         member.id: SourceNode(
             name=member.name,
@@ -114,9 +114,9 @@ def source_nodes(
             is_leaving=neighbours.is_leaving(member.id, state.channel),
             replicas=neighbours.replicas(member.id, state.channel),
         )
-        for member, address in listening(state, cluster, attributes)
+        for member, address in iter_listener_addresses(state, cluster, attributes)
     }
     stuck = set(filter(neighbours.is_stuck, nodes))
-    if any(nodes[member].takes_replicas for member in nodes.keys() - stuck):
+    if any(nodes[member].accepts_new_replicas for member in nodes.keys() - stuck):
         nodes |= {member: replace(nodes[member], is_leaving=True) for member in stuck}
     return list(nodes.values())

@@ -10,19 +10,19 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.answers import Marker, looks_complete
+from kingbus.mysql.answers import SentinelQuery, seems_to_end_answer
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.raw_result import RawColumn
 from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.wire.streams import Stream
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.statement_link import BLOCK_BYTES, StatementLink
+from kingbus.servers.statement_link import BLOCK_BYTES, PassThroughConnection
 
-_UNREAD_SECONDS_MAX: Final = 28800.0
+_UNREAD_ANSWER_SECONDS_MAX: Final = 28800.0
 """How long a client may leave an answer unread before its connection is dropped. The source's
 net_write_timeout is the real limit; this one only frees the connection.
 """
-_GATHER_SECONDS: Final = 0.004
+_RESULT_BUFFERING_SECONDS: Final = 0.004
 """The pause that lets the blocks of a long result accumulate. Waking for each of the source's
 writes would cost more than the copying.
 """
@@ -34,11 +34,13 @@ class AnswerCopy:
     `rests` is called whenever the source seems to have answered everything.
     """
 
-    def __init__(self, link: StatementLink, client: Stream, rests: Callable[[], None]) -> None:
+    def __init__(
+        self, link: PassThroughConnection, client: Stream, rests: Callable[[], None]
+    ) -> None:
         self._link = link
         self._client = client
         self._rests = rests
-        self._marker: Marker | None = None
+        self._marker: SentinelQuery | None = None
         self._ended = trio.Event()
         self._is_whole = True
         self._is_awaited = False
@@ -51,7 +53,7 @@ class AnswerCopy:
         return self._is_whole and not self._is_awaited
 
     @property
-    def takes_error(self) -> bool:
+    def can_send_error(self) -> bool:
         """Whether an ERR packet can be sent now, because the client waits for the start of an
         answer.
 
@@ -73,21 +75,21 @@ class AnswerCopy:
             if self._marker is not None:
                 block = self._marker.earlier(block)
             if block:
-                await self._copy(block)
+                await self._send_block_to_client(block)
         self._ended.set()
 
-    async def _copy(self, block: bytes) -> None:
+    async def _send_block_to_client(self, block: bytes) -> None:
         self._is_whole = self._is_awaited = False
         self._copied += len(block)
-        with trio.move_on_after(_UNREAD_SECONDS_MAX) as limit:
+        with trio.move_on_after(_UNREAD_ANSWER_SECONDS_MAX) as limit:
             await self._client.send_all(block)
         if limit.cancelled_caught:
             raise trio.BrokenResourceError("the client does not read")
-        self._is_whole = looks_complete(block)
+        self._is_whole = seems_to_end_answer(block)
         if self.is_idle:
             self._rests()
         elif self._copied > BLOCK_BYTES and len(block) < BLOCK_BYTES:
-            await trio.sleep(_GATHER_SECONDS)
+            await trio.sleep(_RESULT_BUFFERING_SECONDS)
 
     async def settle(self) -> Charset:
         """Wait until the client has been sent every answer; `run` then returns.
@@ -97,12 +99,12 @@ class AnswerCopy:
         link, was_idle = self._link, self.is_idle
         if self._marker is None:
             self.expect_answer()
-            self._marker = Marker(secrets.token_hex(16))
+            self._marker = SentinelQuery(secrets.token_hex(16))
             await link.send(self._marker.command)
-        with trio.move_on_after(link.seconds if was_idle else _UNREAD_SECONDS_MAX):
+        with trio.move_on_after(link.seconds if was_idle else _UNREAD_ANSWER_SECONDS_MAX):
             await self._ended.wait()
         if not self._ended.is_set():
-            raise link.too_slow()
+            raise link.answer_timeout_error()
         try:
             payloads = await link.answer(self._marker.answer)
         except MySQLError as error:

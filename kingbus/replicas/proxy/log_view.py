@@ -9,25 +9,30 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.accounts.users import REPLICATION
-from kingbus.mysql.errors import MySQLError, not_supported
+from kingbus.mysql.errors import MySQLError, not_supported_error
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
-from kingbus.mysql.versions import Version, version_of
+from kingbus.mysql.versions import Version, parse_server_version
 from kingbus.replicas.proxy import source_answers
 from kingbus.replicas.proxy.source_session import SourceSession
 from kingbus.replicas.proxy.source_statements import (
-    FILE_PARAMETER,
-    constant,
-    file_variables,
+    FILE_NAME_PARAMETER_SQL,
+    build_set_file_variables,
+    format_sql_constant,
     rewritten,
 )
 from kingbus.servers.dialect import Dialect
-from kingbus.sql.routes import LOG_VARIABLES, SEMI_SYNC_SWITCHES, Route, RoutedStatement
+from kingbus.sql.routes import (
+    RELAY_BINLOG_VARIABLES,
+    SEMI_SYNC_ENABLED_VARIABLES,
+    Route,
+    RoutedStatement,
+)
 from kingbus.sql.session import Session
 from kingbus.sql.statements import Show
 from kingbus.sql.tables import shown
 
-AMENDED: Final = frozenset(
+ROUTES_WITH_EDITED_RESULTS: Final = frozenset(
     {
         Route.POSITION,
         Route.LOG_TABLE,
@@ -37,8 +42,8 @@ AMENDED: Final = frozenset(
         Route.SLAVE_STATUS,
     }
 )
-_ANY_FILE: Final = "binlog.000001"
-_PURGED: Final = "@kingbus_gtid_purged"
+_SAMPLE_BINLOG_NAME: Final = "binlog.000001"
+_GTID_PURGED_VARIABLE: Final = "@kingbus_gtid_purged"
 """The user variable that stands for the relay's gtid_purged in prepared statements. A constant
 would be out of date after a purge.
 """
@@ -70,7 +75,7 @@ class LogView:
         # source's file name.
         self._source_names: dict[str, str] = {}
 
-    def names_given_file(self, sql: str) -> bool:
+    def mentions_reported_file(self, sql: str) -> bool:
         """Return whether the statement names the file of the last binlog position given to the
         client.
         """
@@ -79,8 +84,10 @@ class LogView:
     async def require_source_names(self) -> None:
         """Raise error 1235 unless the source's files have the same names at the relay."""
         await self._source.connected()
-        if (await self._source.served_names())(_ANY_FILE) != _ANY_FILE:
-            raise not_supported("a binlog position in a variable or in EXECUTE, after a failover")
+        if (await self._source.served_names())(_SAMPLE_BINLOG_NAME) != _SAMPLE_BINLOG_NAME:
+            raise not_supported_error(
+                "a binlog position in a variable or in EXECUTE, after a failover"
+            )
 
     def rewritten(self, command: bytes, *, prepares: bool = False) -> bytes:
         """Return a COM_QUERY or COM_STMT_PREPARE command with the relay's values put into its
@@ -91,12 +98,16 @@ class LogView:
 
         def variable(name: str) -> str | None:
             variables = self._session.system_variables
-            if name not in SEMI_SYNC_SWITCHES and name not in variables.names():
+            if name not in SEMI_SYNC_ENABLED_VARIABLES and name not in variables.names():
                 # This kind of server has no such variable, so leave the statement unchanged.
                 return None
             value = variables.select(name)
             is_late = prepares and name == "gtid_purged"
-            return f"CONVERT({_PURGED} USING ascii)" if is_late else constant(value, charset)
+            return (
+                f"CONVERT({_GTID_PURGED_VARIABLE} USING ascii)"
+                if is_late
+                else format_sql_constant(value, charset)
+            )
 
         return command[:1] + rewritten(
             command[1:],
@@ -109,10 +120,15 @@ class LogView:
         """Return the extra work for a rewritten command, or None if its answer can simply be
         copied.
         """
-        needs = _PURGED.encode() in command, FILE_PARAMETER.encode() in command
-        if routed.route not in AMENDED and not any(needs):
+        needs = (
+            _GTID_PURGED_VARIABLE.encode() in command,
+            FILE_NAME_PARAMETER_SQL.encode() in command,
+        )
+        if routed.route not in ROUTES_WITH_EDITED_RESULTS and not any(needs):
             return None
-        return Amendment(routed.route, sql if routed.route in AMENDED else "", *needs)
+        return Amendment(
+            routed.route, sql if routed.route in ROUTES_WITH_EDITED_RESULTS else "", *needs
+        )
 
     async def spelled(self, command: bytes, routed: RoutedStatement) -> bytes:
         """Translate a SHOW command into the syntax that this source accepts."""
@@ -120,17 +136,19 @@ class LogView:
         if not isinstance(show, Show):
             return command
         if routed.route is Route.POSITION:
-            return command[:1] + (await self._log_status()).encode()
-        if routed.route is Route.SLAVE_STATUS and (await self._version()).is_mysql_from(8, 4):
+            return command[:1] + (await self._binlog_status_statement()).encode()
+        if routed.route is Route.SLAVE_STATUS and (await self._source_version()).is_mysql_at_least(
+            8, 4
+        ):
             return re.sub(rb"(?i)slave(?=\W+status)", b"REPLICA", command, count=1)
         if show.what == "grants" and show.user == self._session.user:
             return command[:1] + b"SHOW GRANTS"
         return command
 
-    async def _version(self) -> Version:
-        return version_of((await self._source.connected()).version)
+    async def _source_version(self) -> Version:
+        return parse_server_version((await self._source.connected()).version)
 
-    async def _log_status(self) -> str:
+    async def _binlog_status_statement(self) -> str:
         return Dialect.of_server((await self._source.connected()).version).log_status
 
     async def set_variables(self, amendment: Amendment) -> None:
@@ -139,14 +157,16 @@ class LogView:
         """
         link = await self._source.connected()
         if amendment.needs_purged:
-            purged = constant(self._session.system_variables.select("gtid_purged"))
-            await link.ask(f"SET {_PURGED} = {purged}")
+            purged = format_sql_constant(self._session.system_variables.select("gtid_purged"))
+            await link.ask(f"SET {_GTID_PURGED_VARIABLE} = {purged}")
         if amendment.needs_file:
-            if not self._source_names and (status := await link.ask(await self._log_status())):
+            if not self._source_names and (
+                status := await link.ask(await self._binlog_status_statement())
+            ):
                 served_name = await self._source.served_names()
                 self._source_names = {served_name(str(row[0])): str(row[0]) for row in status.rows}
             for served, name in self._source_names.items():
-                await link.ask(file_variables(served, name))
+                await link.ask(build_set_file_variables(served, name))
 
     async def amend(self, result: RawResult, amendment: Amendment) -> None:
         """Replace the source's values in `result` by the relay's, in place."""
@@ -163,18 +183,20 @@ class LogView:
                 # Debezium configures the TLS of its dump connection from these two status
                 # variables.
                 tls = dict(zip(("ssl_version", "ssl_cipher"), session.tls, strict=True))
-                source_answers.set_values(result, sql, tls)
+                source_answers.replace_variable_values(result, sql, tls)
             case Route.VARIABLES:
                 variables = session.system_variables
-                own = LOG_VARIABLES.intersection(variables.names())
+                own = RELAY_BINLOG_VARIABLES.intersection(variables.names())
                 values = {name: shown(variables.get(name)) for name in own}
-                source_answers.set_values(result, sql, dict.fromkeys(LOG_VARIABLES) | values)
+                source_answers.replace_variable_values(
+                    result, sql, dict.fromkeys(RELAY_BINLOG_VARIABLES) | values
+                )
             case Route.GRANTS:
                 source_answers.amend_account(
                     result, self._source.account, may_replicate=REPLICATION in session.rights
                 )
-            case Route.SLAVE_STATUS if (await self._version()).is_mysql_from(8, 4):
-                source_answers.use_old_names(result)
+            case Route.SLAVE_STATUS if (await self._source_version()).is_mysql_at_least(8, 4):
+                source_answers.use_slave_status_column_names(result)
 
     async def with_later_files(self, held: ResultSet) -> ResultSet:
         """Add the source's newer binlog files to the relay's list, if the source is reachable.
@@ -188,4 +210,8 @@ class LogView:
             served_name = await self._source.served_names()
         except MySQLError:
             return held
-        return source_answers.with_later_files(held, at_source, served_name) if at_source else held
+        return (
+            source_answers.append_newer_source_files(held, at_source, served_name)
+            if at_source
+            else held
+        )

@@ -7,7 +7,7 @@ reach the source, which excludes binlog dumps and changes of user.
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kingbus.mysql.answers import query_command
+from kingbus.mysql.answers import encode_query_command
 from kingbus.mysql.commands import (
     InitDb,
     Ping,
@@ -17,11 +17,11 @@ from kingbus.mysql.commands import (
     Statistics,
 )
 from kingbus.mysql.constants import Command
-from kingbus.mysql.errors import MySQLError, not_supported, reads_some_tables
+from kingbus.mysql.errors import MySQLError, not_supported_error, table_filter_denied_error
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import Event, ServerConnection
-from kingbus.replicas.proxy.log_view import AMENDED, Amendment, LogView
+from kingbus.replicas.proxy.log_view import ROUTES_WITH_EDITED_RESULTS, Amendment, LogView
 from kingbus.replicas.proxy.source_session import COMMANDS_WITHOUT_ANSWER, SourceSession
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.routes import Route, RoutedStatement, first_words, may_show_events, route_of
@@ -36,15 +36,15 @@ _PREPARED_COMMANDS: Final = COMMANDS_WITHOUT_ANSWER | {
 _FORWARDED_COMMANDS: Final = frozenset(
     {Command.INIT_DB, Command.FIELD_LIST, Command.REFRESH, Command.PROCESS_INFO}
 )
-_REFRESH_RESETS: Final = 0xC0
+_REFRESH_RESET_FLAGS: Final = 0xC0
 """The flags of COM_REFRESH for RESET SLAVE and RESET MASTER."""
-_OWN_IDS: Final = range(1 << 31, (1 << 32) - 1)
+_RELAY_STATEMENT_IDS: Final = range(1 << 31, (1 << 32) - 1)
 """The ids of statements that the relay prepares itself. The source numbers its statements from 1,
 so the ids do not collide.
 """
-_LAST_ID: Final = (1 << 32) - 1
+_LAST_PREPARED_STATEMENT_ID: Final = (1 << 32) - 1
 """The statement id that in MariaDB stands for the statement that was prepared last."""
-_ID: Final = slice(1, 5)
+_STATEMENT_ID_SLICE: Final = slice(1, 5)
 
 
 class PassThrough:
@@ -73,7 +73,7 @@ class PassThrough:
         self._prepared = PreparedStatements()
         # The edits for the results of prepared statements are keyed by the source's statement id.
         self._amendments: dict[int, Amendment] = {}
-        self._last_id = _LAST_ID
+        self._last_id = _LAST_PREPARED_STATEMENT_ID
         self._was_passed = False
 
     async def answer(self, event: Event) -> bytes | None:
@@ -82,51 +82,51 @@ class PassThrough:
         Return None if the command is to be answered as for any other user.
         """
         try:
-            data = await self._answer(event, self._protocol.take_command())
+            data = await self._dispatch_command(event, self._protocol.take_command_payload())
         except MySQLError as error:
-            await self._settle()
+            await self._wait_for_source_answers()
             self._session.notes, self._session.error = (), (error.code, error.message)
             return self._protocol.send_error(error)
         if data is None:
-            await self._settle()
+            await self._wait_for_source_answers()
         return data
 
-    async def _answer(self, event: Event, command: bytes) -> bytes | None:
+    async def _dispatch_command(self, event: Event, command: bytes) -> bytes | None:
         is_open, code = self.source.link is not None, command[0]
         match event:
             case Query(sql=sql):
-                return await self._query(sql, command)
+                return await self._handle_query(sql, command)
             case Prepare(sql=sql):
-                return await self._prepare(sql, command)
+                return await self._handle_prepare(sql, command)
             case ResetConnection():
                 self._session.reset()
                 self._prepared.clear()
                 self._amendments.clear()
-                self.source.forget_settings()
-                return await self._pass_on(command) if is_open else None
+                self.source.drop_deferred_sets()
+                return await self._forward_to_source(command) if is_open else None
             case Ping() if is_open:
-                return await self._pass_on(command)
+                return await self._forward_to_source(command)
             case Statistics() if await self.source.is_reachable():
-                return await self._pass_on(command)
+                return await self._forward_to_source(command)
             case InitDb(name=name):
                 self._use(name)
         if code in _PREPARED_COMMANDS:
             return await self._handle_prepared(command)
         if code == Command.PROCESS_KILL:
-            sql = f"KILL {int.from_bytes(command[_ID], 'little')}"
-            return await self._query(sql, query_command(sql))
-        if code == Command.REFRESH and any(flags & _REFRESH_RESETS for flags in command[1:2]):
-            raise not_supported("a command that resets the source's log, through a relay")
-        return await self._pass_on(command) if code in _FORWARDED_COMMANDS else None
+            sql = f"KILL {int.from_bytes(command[_STATEMENT_ID_SLICE], 'little')}"
+            return await self._handle_query(sql, encode_query_command(sql))
+        if code == Command.REFRESH and any(flags & _REFRESH_RESET_FLAGS for flags in command[1:2]):
+            raise not_supported_error("a command that resets the source's log, through a relay")
+        return await self._forward_to_source(command) if code in _FORWARDED_COMMANDS else None
 
     def _use(self, database: str) -> None:
         self._database = database
         # Forget the database that was named at login, because it may not exist.
         self._session.database = ""
 
-    async def _route(self, sql: str) -> RoutedStatement:
+    async def _route_statement(self, sql: str) -> RoutedStatement:
         if self._session.is_filtered and may_show_events(sql):
-            raise reads_some_tables("A statement that could show events of the log")
+            raise table_filter_denied_error("A statement that could show events of the log")
         routed = route_of(sql, is_server=self._session.is_server, database=self._database)
         if routed.route is Route.SOURCE_NAMES:
             await self._view.require_source_names()
@@ -139,21 +139,21 @@ class PassThrough:
             case Route.KILL, Kill(thread_id=thread_id):
                 return self._is_greeted(thread_id)
             case Route.GTID_POSITION, _:
-                return not self._view.names_given_file(sql)
+                return not self._view.mentions_reported_file(sql)
         return routed.route in {Route.RELAY, Route.FILES}
 
-    async def _query(self, sql: str, command: bytes) -> bytes:
-        routed, source = await self._route(sql), self.source
+    async def _handle_query(self, sql: str, command: bytes) -> bytes:
+        routed, source = await self._route_statement(sql), self.source
         if self._is_answered_by_relay(sql, routed):
-            return await self._own_answer(sql, routed)
+            return await self._answer_from_relay(sql, routed)
         if routed.route is Route.BOTH:
             await self._ask_relay(sql)
         command = self._view.rewritten(command)
         is_set = isinstance(routed.statement, Set)
         stands_in = routed.is_known and not await source.is_reachable()
-        if stands_in and (not is_set or source.can_keep(command)):
+        if stands_in and (not is_set or source.can_defer_set(command)):
             try:
-                data = await self._own_answer(sql, routed)
+                data = await self._answer_from_relay(sql, routed)
             except MySQLError:
                 # Forward a failed SET to the source, which may know a setting that the relay does
                 # not.
@@ -165,14 +165,16 @@ class PassThrough:
                 return data
         if first_words(sql)[0] == "USE":
             self._use(sql.rsplit(maxsplit=1)[-1].strip("`;"))
-        if routed.route in AMENDED and (amendment := self._view.amendment(sql, routed, command)):
-            await self._settle()
+        if routed.route in ROUTES_WITH_EDITED_RESULTS and (
+            amendment := self._view.amendment(sql, routed, command)
+        ):
+            await self._wait_for_source_answers()
             return await self._exchange_and_amend(
                 await self._view.spelled(command, routed), amendment
             )
-        return await self._pass_on(command)
+        return await self._forward_to_source(command)
 
-    async def _pass_on(self, command: bytes) -> bytes:
+    async def _forward_to_source(self, command: bytes) -> bytes:
         await self.source.pass_on(command)
         self._was_passed = True
         return self._protocol.send_nothing()
@@ -186,64 +188,67 @@ class PassThrough:
         self._was_passed = True
         return self._protocol.send_payloads(payloads)
 
-    async def _settle(self) -> None:
+    async def _wait_for_source_answers(self) -> None:
         await self.source.settle()
         self._was_passed = False
-        self._note_status()
+        self._update_status_flags()
 
-    def _note_status(self) -> None:
+    def _update_status_flags(self) -> None:
         link = self.source.link
         self._protocol.status = self._session.status if link is None else link.status
 
     # Prepared statements -------------------------------------------------------------------------
 
-    async def _prepare(self, sql: str, command: bytes) -> bytes:
+    async def _handle_prepare(self, sql: str, command: bytes) -> bytes:
         # Set an unused id first, so that after a failed PREPARE an earlier statement does not count
         # as the last one prepared.
         self._last_id = 0
-        routed = await self._route(sql)
+        routed = await self._route_statement(sql)
         is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
         is_own = is_own or routed.route is Route.BOTH
         if is_own or (routed.is_known and not await self.source.is_reachable()):
-            await self._settle()
-            self._last_id = _OWN_IDS.start + self._prepared.prepare(sql)
+            await self._wait_for_source_answers()
+            self._last_id = _RELAY_STATEMENT_IDS.start + self._prepared.prepare(sql)
             return self._protocol.send_prepared(self._last_id)
         command = self._view.rewritten(command, prepares=True)
         amendment = self._view.amendment(sql, routed, command)
         if amendment is None:
-            data = await self._pass_on(command)
-            self._last_id = _LAST_ID
+            data = await self._forward_to_source(command)
+            self._last_id = _LAST_PREPARED_STATEMENT_ID
             return data
-        await self._settle()
+        await self._wait_for_source_answers()
         # Set the user variables first, because MySQL fixes their types at PREPARE.
         await self._view.set_variables(amendment)
         command = await self._view.spelled(command, routed)
         payloads = await (await self.source.connected()).exchange(command)
-        self._last_id = int.from_bytes(payloads[0][_ID], "little")
+        self._last_id = int.from_bytes(payloads[0][_STATEMENT_ID_SLICE], "little")
         self._amendments[self._last_id] = amendment
         return self._protocol.send_payloads(payloads)
 
     async def _handle_prepared(self, command: bytes) -> bytes:
-        code, number = command[0], int.from_bytes(command[_ID], "little")
-        if number == _LAST_ID:
+        code, number = command[0], int.from_bytes(command[_STATEMENT_ID_SLICE], "little")
+        if number == _LAST_PREPARED_STATEMENT_ID:
             number = self._last_id
-            command = command[:1] + number.to_bytes(4, "little") + command[_ID.stop :]
-        if number in _OWN_IDS:
-            return await self._handle_relay_prepared(code, number - _OWN_IDS.start)
+            command = (
+                command[:1] + number.to_bytes(4, "little") + command[_STATEMENT_ID_SLICE.stop :]
+            )
+        if number in _RELAY_STATEMENT_IDS:
+            return await self._handle_relay_prepared(code, number - _RELAY_STATEMENT_IDS.start)
         if code in COMMANDS_WITHOUT_ANSWER and self.source.link is None:
             return self._protocol.send_nothing()
         if code == Command.STMT_CLOSE:
             self._amendments.pop(number, None)
         amendment = self._amendments.get(number)
         if code != Command.STMT_EXECUTE or amendment is None:
-            return await self._pass_on(command)
-        await self._settle()
+            return await self._forward_to_source(command)
+        await self._wait_for_source_answers()
         await self._view.set_variables(amendment)
-        if amendment.route not in AMENDED:
-            return await self._pass_on(command)
+        if amendment.route not in ROUTES_WITH_EDITED_RESULTS:
+            return await self._forward_to_source(command)
         # Clear the cursor flag. A server may always decide to answer without a cursor.
         return await self._exchange_and_amend(
-            command[: _ID.stop] + b"\0" + command[_ID.stop + 1 :], amendment
+            command[: _STATEMENT_ID_SLICE.stop] + b"\0" + command[_STATEMENT_ID_SLICE.stop + 1 :],
+            amendment,
         )
 
     async def _handle_relay_prepared(self, code: int, number: int) -> bytes:
@@ -253,23 +258,23 @@ class PassThrough:
             return self._protocol.send_nothing()
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
-            routed = await self._route(sql)
+            routed = await self._route_statement(sql)
             # Run these statements as plain queries, because an OK packet is the same in the text
             # and binary protocols.
             if isinstance(routed.statement, Set | Kill):
-                return await self._query(sql, query_command(sql))
-            return await self._own_answer(sql, routed, binary=True)
+                return await self._handle_query(sql, encode_query_command(sql))
+            return await self._answer_from_relay(sql, routed, binary=True)
         if code == Command.STMT_FETCH:
-            raise not_supported("a cursor for a statement that the relay answers")
-        await self._settle()
+            raise not_supported_error("a cursor for a statement that the relay answers")
+        await self._wait_for_source_answers()
         return self._protocol.send_ok()
 
     # Answers that the relay writes ---------------------------------------------------------------
 
-    async def _own_answer(
+    async def _answer_from_relay(
         self, sql: str, routed: RoutedStatement, *, binary: bool = False
     ) -> bytes:
-        await self._settle()
+        await self._wait_for_source_answers()
         variables = self._session.system_variables
         # When the relay answers instead of the source, it must report the source's identity.
         variables.overridden = self.source.identity() if routed.is_known else {}
@@ -279,7 +284,7 @@ class PassThrough:
             variables.overridden = {}
         if result is not None and routed.route is Route.FILES:
             result = await self._view.with_later_files(result)
-        self._note_status()
+        self._update_status_flags()
         if result is None:
             return self._protocol.send_ok(warnings=len(self._session.notes))
         charset = self.source.charset or variables.result_charset

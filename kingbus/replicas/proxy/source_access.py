@@ -9,33 +9,33 @@ import trio
 
 from kingbus.accounts.users import SourceAccount
 from kingbus.errors import KingbusError
-from kingbus.mysql.errors import MySQLError, source_refuses_account, source_unavailable
+from kingbus.mysql.errors import MySQLError, source_login_refused_error, source_unavailable_error
 from kingbus.pb.command_pb2 import Sealed, SourceConfig
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceAccountError, SourceLoginError, SourceUnreachableError
-from kingbus.servers.server_info import ANSWER_SECONDS
-from kingbus.servers.statement_link import StatementLink
-from kingbus.servers.wire.driver import ClientTraits
-from kingbus.servers.wire.tls import SourceContexts
+from kingbus.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS
+from kingbus.servers.statement_link import PassThroughConnection
+from kingbus.servers.wire.driver import ClientSessionOptions
+from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0
 """The time limit for a login, unless the source is configured with a `connect-timeout`. Connectors
 give up after 30 s without showing a reason.
 """
-PROBE_SECONDS: Final = 10.0
+FROZEN_CHECK_CACHE_SECONDS: Final = 10.0
 """How long all sessions reuse the result of the check whether the source has stopped answering
 logins (`is_frozen`).
 """
-_LOGINS_MAX: Final = 16
+_CONCURRENT_LOGINS_MAX: Final = 16
 """The most logins at the source that run at once.
 
 Each login takes a thread, and an unresponsive source must not use up the threads that the receiver
 needs.
 """
-_NAMES_SECONDS_MAX: Final = 5.0
-_CHECK_SECONDS: Final = 0.1
+_FILE_NAMES_WAIT_SECONDS_MAX: Final = 5.0
+_FILE_NAMES_POLL_SECONDS: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class SourceServer:
     uuid: str
 
 
-def source_of(state: RelayState) -> SourceServer | None:
+def current_source_server(state: RelayState) -> SourceServer | None:
     """Return the chosen source, or None if there is none or no server has answered at its
     address.
     """
@@ -75,25 +75,27 @@ class SourceAccess:
         changed: Callable[[], trio.Event],
         unseal: Callable[[Sealed], Awaitable[str]],
         shown_name: Callable[[str], str],
-        contexts: SourceContexts,
+        contexts: SourceTlsContextCache,
     ) -> None:
         self._state = state
         self.changed = changed
         self._unseal = unseal
         self._shown_name = shown_name
         self._contexts = contexts
-        self._logins = trio.CapacityLimiter(_LOGINS_MAX)
+        self._logins = trio.CapacityLimiter(_CONCURRENT_LOGINS_MAX)
         self._probing = trio.Lock()
         self._probed_until = float("-inf")
         self._frozen: SourceServer | None = None
 
     def present(self) -> SourceServer:
         """Return the current source. Raises MySQLError if there is none or its history differs."""
-        server = source_of(self._state())
+        server = current_source_server(self._state())
         if server is None:
-            raise source_unavailable("the relay has no source, or has not reached it yet")
+            raise source_unavailable_error("the relay has no source, or has not reached it yet")
         if not self.is_present(server):
-            raise source_unavailable(f"the history of {server.address} differs from the relay's")
+            raise source_unavailable_error(
+                f"the history of {server.address} differs from the relay's"
+            )
         return server
 
     def identity(self) -> dict[str, str | int]:
@@ -110,17 +112,23 @@ class SourceAccess:
         relay's.
         """
         state = self._state()
-        return source_of(state) == server and state.differing.against(server.uuid) is None
+        return (
+            current_source_server(state) == server and state.differing.against(server.uuid) is None
+        )
 
     async def open(
-        self, server: SourceServer, account: SourceAccount, traits: ClientTraits, seconds: float = 0
-    ) -> StatementLink:
+        self,
+        server: SourceServer,
+        account: SourceAccount,
+        traits: ClientSessionOptions,
+        seconds: float = 0,
+    ) -> PassThroughConnection:
         """Log in to `server` with `account`. `seconds`, if not 0, replaces the usual time limit."""
         config = self._state().source_config
-        if config is None or source_of(self._state()) != server:
-            raise source_unavailable(f"{server.address} is no longer the source")
+        if config is None or current_source_server(self._state()) != server:
+            raise source_unavailable_error(f"{server.address} is no longer the source")
         if account.user == config.user:
-            raise source_refuses_account(account.user, "it is the receiver's own account")
+            raise source_login_refused_error(account.user, "it is the receiver's own account")
         seconds = seconds or self._login_seconds()
         try:
             with trio.move_on_after(seconds):
@@ -132,10 +140,10 @@ class SourceAccess:
                         await trio.lowlevel.checkpoint_if_cancelled()
                         raise
         except (SourceLoginError, SourceAccountError) as error:
-            raise source_refuses_account(account.user, str(error)) from error
+            raise source_login_refused_error(account.user, str(error)) from error
         except KingbusError as error:
-            raise source_unavailable(str(error)) from error
-        raise source_unavailable(f"{server.address}: no login within {seconds:.0f} s")
+            raise source_unavailable_error(str(error)) from error
+        raise source_unavailable_error(f"{server.address}: no login within {seconds:.0f} s")
 
     def _login_seconds(self) -> float:
         config = self._state().source_config
@@ -149,9 +157,9 @@ class SourceAccess:
             if trio.current_time() >= self._probed_until:
                 deadline = trio.current_time() + self._login_seconds()
                 with suppress(MySQLError):
-                    (await self.open(server, account, ClientTraits())).close()
+                    (await self.open(server, account, ClientSessionOptions())).close()
                 self._frozen = server if trio.current_time() >= deadline else None
-                self._probed_until = trio.current_time() + PROBE_SECONDS
+                self._probed_until = trio.current_time() + FROZEN_CHECK_CACHE_SECONDS
             return self._frozen == server
 
     async def _log_in(
@@ -159,9 +167,9 @@ class SourceAccess:
         server: SourceServer,
         config: SourceConfig,
         account: SourceAccount,
-        traits: ClientTraits,
-    ) -> StatementLink:
-        seconds = config.connect_timeout or ANSWER_SECONDS
+        traits: ClientSessionOptions,
+    ) -> PassThroughConnection:
+        seconds = config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS
         connection = await SourceConnection.open(
             server.address,
             user=account.user,
@@ -174,28 +182,28 @@ class SourceAccess:
             traits=traits,
         )
         try:
-            _check_server(server, await connection.server_uuid())
-            return StatementLink(connection, seconds=seconds)
+            _check_server_uuid(server, await connection.server_uuid())
+            return PassThroughConnection(connection, seconds=seconds)
         except BaseException:
             connection.close()
             raise
 
     async def kill(
-        self, server: SourceServer, account: SourceAccount, victim: StatementLink, what: str
+        self, server: SourceServer, account: SourceAccount, victim: PassThroughConnection, what: str
     ) -> None:
         """Run KILL QUERY or KILL CONNECTION for `victim` on the source.
 
         Nothing is killed if the source has restarted since, because it may have reused the thread
         id.
         """
-        link = await self.open(server, account, ClientTraits())
+        link = await self.open(server, account, ClientSessionOptions())
         try:
             age = trio.current_time() - victim.opened_at
             uptime = await link.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")
             if uptime is not None and any(int(str(row[-1])) + 1 >= age for row in uptime.rows):
                 await link.ask(f"KILL {what} {victim.thread_id}")
         except SourceUnreachableError as error:
-            raise source_unavailable(str(error)) from error
+            raise source_unavailable_error(str(error)) from error
         finally:
             link.close()
 
@@ -206,16 +214,16 @@ class SourceAccess:
         The names are decided when the receiver first pulls from the server, so this waits briefly
         for that.
         """
-        with trio.move_on_after(_NAMES_SECONDS_MAX):
-            while not self._has_pulled(server):
-                with trio.move_on_after(_CHECK_SECONDS):
+        with trio.move_on_after(_FILE_NAMES_WAIT_SECONDS_MAX):
+            while not self._has_received_binlog_from(server):
+                with trio.move_on_after(_FILE_NAMES_POLL_SECONDS):
                     await self.changed().wait()
             return self._shown_name
-        raise source_unavailable(
+        raise source_unavailable_error(
             f"the relay has not begun to pull from {server.address}, so it cannot name a position"
         )
 
-    def _has_pulled(self, server: SourceServer) -> bool:
+    def _has_received_binlog_from(self, server: SourceServer) -> bool:
         state = self._state()
         session = state.source
         if session is None or not session.member_id:
@@ -223,7 +231,7 @@ class SourceAccess:
         return session.source_uuid.lower() == server.uuid
 
 
-def _check_server(server: SourceServer, uuid: str) -> None:
+def _check_server_uuid(server: SourceServer, uuid: str) -> None:
     if uuid != server.uuid:
         raise SourceUnreachableError(
             f"{server.address} answers as server {uuid}, and the source is {server.uuid}"

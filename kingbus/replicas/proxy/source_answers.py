@@ -4,24 +4,28 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from kingbus.mysql.messages import text_of
+from kingbus.mysql.messages import decode_utf8_lossy
 from kingbus.mysql.raw_result import RawResult, Row
 from kingbus.mysql.resultset import ResultSet, Value
-from kingbus.sql.replica_status import old_name
+from kingbus.sql.replica_status import legacy_column_name
 from kingbus.sql.routes import Route
 
-_FILE_IN_JSON: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)"')
-_WHOLE_FILE: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
+_BINLOG_NAME_IN_JSON_PATTERN: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)"')
+_BINLOG_NAME_PATTERN: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
 """Matches the name of a binlog file, but not a number with six decimal places."""
 _NAME_BYTES_MAX: Final = 512
 _GTID_SET_COLUMN: Final = 4
 """The index of the Executed_Gtid_Set column of SHOW BINARY LOG STATUS."""
 
-_SECRET: Final = re.compile(rb"(PASSWORD|USING| AS) (?:'(?:[^'\\]|\\.)*'|0x\w+)", re.DOTALL)
-_IDENTIFIED: Final = re.compile(rb" IDENTIFIED .*?(?= REQUIRE | WITH GRANT | WITH MAX_|$)")
+_PASSWORD_HASH_PATTERN: Final = re.compile(
+    rb"(PASSWORD|USING| AS) (?:'(?:[^'\\]|\\.)*'|0x\w+)", re.DOTALL
+)
+_IDENTIFIED_CLAUSE_PATTERN: Final = re.compile(
+    rb" IDENTIFIED .*?(?= REQUIRE | WITH GRANT | WITH MAX_|$)"
+)
 _GLOBAL_GRANT: Final = re.compile(rb"GRANT ([^`]+?) ON \*\.\* TO ")
-_REPLICATION: Final = b"REPLICATION SLAVE"
-_LISTED_EARLIER: Final = re.compile(
+_REPLICATION_PRIVILEGE: Final = b"REPLICATION SLAVE"
+_PRIVILEGES_BEFORE_REPLICATION: Final = re.compile(
     rb"SELECT|INSERT|UPDATE|DELETE|CREATE|DROP|RELOAD|SHUTDOWN|PROCESS|FILE|REFERENCES|INDEX|ALTER"
     rb"|SHOW DATABASES|SUPER|CREATE TEMPORARY TABLES|LOCK TABLES|EXECUTE"
 )
@@ -37,16 +41,16 @@ def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameL
     if route is Route.POSITION:
         cells = [(row, 0) for row in result.rows]
     elif route is Route.STATUS:
-        cells = _values_of(result, sql, "binlog_snapshot_file")
+        cells = _find_variable_cells(result, sql, "binlog_snapshot_file")
     else:
         texts = [at for at, column in enumerate(result.columns) if not column.width]
         cells = [(row, at) for row in result.rows for at in texts]
     places: list[FileNameLocation] = []
     for row, at in cells:
         value = row[at] or b""
-        found = _FILE_IN_JSON.search(value)
+        found = _BINLOG_NAME_IN_JSON_PATTERN.search(value)
         if found is None and "relay_log_file" not in sql:
-            found = _WHOLE_FILE.fullmatch(value[:_NAME_BYTES_MAX])
+            found = _BINLOG_NAME_PATTERN.fullmatch(value[:_NAME_BYTES_MAX])
         if found is not None:
             places.append((row, at, slice(*found.span(1))))
     return places
@@ -61,7 +65,7 @@ def rename_files(
     names: dict[str, str] = {}
     for row, at, part in places:
         value = row[at] or b""
-        name = text_of(value[part])
+        name = decode_utf8_lossy(value[part])
         names[served := served_name(name)] = name
         row[at] = value[: part.start] + served.encode() + value[part.stop :]
     return names
@@ -76,17 +80,17 @@ def remove_gtids(status: RawResult) -> None:
         row[_GTID_SET_COLUMN:] = [b"" for _ in row[_GTID_SET_COLUMN:]]
 
 
-def set_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:
+def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:
     """Replace values in a list of variables; None takes a variable off the list."""
     for name, value in values.items():
-        for row, at in _values_of(result, sql, name):
+        for row, at in _find_variable_cells(result, sql, name):
             if value is None:
                 result.rows.remove(row)
             else:
                 row[at] = value.encode()
 
 
-def _values_of(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
+def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
     """Find the cells that hold the value of the variable `name`.
 
     If the result has no column of variable names, the query itself has to name the variable.
@@ -95,7 +99,11 @@ def _values_of(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
     if values is None:
         return []
     if names is not None:
-        return [(row, values) for row in result.rows if text_of(row[names] or b"").lower() == name]
+        return [
+            (row, values)
+            for row in result.rows
+            if decode_utf8_lossy(row[names] or b"").lower() == name
+        ]
     is_asked = len(result.rows) == 1 and re.search(rf"\b{name}\b", sql.lower().replace("\\", ""))
     return [(result.rows[0], values)] if is_asked else []
 
@@ -116,31 +124,36 @@ def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> No
         if line.startswith(b"CREATE"):
             # Mask the password instead of removing it. Otherwise a dump of accounts would restore
             # this account without a password.
-            row[0] = _SECRET.sub(rb"\1 '<secret>'", line)
+            row[0] = _PASSWORD_HASH_PATTERN.sub(rb"\1 '<secret>'", line)
             continue
-        line = _IDENTIFIED.sub(b"", line)
+        line = _IDENTIFIED_CLAUSE_PATTERN.sub(b"", line)
         if is_first and (found := _GLOBAL_GRANT.match(line)):
-            privileges = _privileges(found[1], may_replicate=may_replicate)
+            privileges = _rewrite_privilege_list(found[1], may_replicate=may_replicate)
             line, is_first = line[: found.start(1)] + privileges + line[found.end(1) :], False
         row[0] = line
 
 
-def _privileges(granted: bytes, *, may_replicate: bool) -> bytes:
+def _rewrite_privilege_list(granted: bytes, *, may_replicate: bool) -> bytes:
     if granted == b"ALL PRIVILEGES":
         return granted
-    names = [name for name in granted.split(b", ") if name not in {b"USAGE", _REPLICATION}]
+    names = [
+        name for name in granted.split(b", ") if name not in {b"USAGE", _REPLICATION_PRIVILEGE}
+    ]
     if may_replicate:
-        names.insert(sum(1 for name in names if _LISTED_EARLIER.fullmatch(name)), _REPLICATION)
+        names.insert(
+            sum(1 for name in names if _PRIVILEGES_BEFORE_REPLICATION.fullmatch(name)),
+            _REPLICATION_PRIVILEGE,
+        )
     return b", ".join(names) or b"USAGE"
 
 
-def use_old_names(status: RawResult) -> None:
+def use_slave_status_column_names(status: RawResult) -> None:
     """Rename the columns of SHOW REPLICA STATUS to those of SHOW SLAVE STATUS."""
     for column in status.columns:
-        column.rename(old_name(column.label))
+        column.rename(legacy_column_name(column.label))
 
 
-def with_later_files(
+def append_newer_source_files(
     held: ResultSet, at_source: ResultSet, served_name: Callable[[str], str]
 ) -> ResultSet:
     """Extend the relay's SHOW BINARY LOGS result to the source's end, with the source's columns."""

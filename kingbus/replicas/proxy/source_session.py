@@ -16,24 +16,28 @@ import trio
 from kingbus.accounts.users import SourceAccount
 from kingbus.errors import KingbusError
 from kingbus.mysql.constants import Command
-from kingbus.mysql.errors import MySQLError, source_session_ended
+from kingbus.mysql.errors import MySQLError, source_session_ended_error
 from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.connections import SLEEP, Connection
 from kingbus.replicas.proxy.answer_copy import AnswerCopy
-from kingbus.replicas.proxy.source_access import PROBE_SECONDS, SourceAccess, SourceServer
+from kingbus.replicas.proxy.source_access import (
+    FROZEN_CHECK_CACHE_SECONDS,
+    SourceAccess,
+    SourceServer,
+)
 from kingbus.replicas.wire.streams import Stream
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.statement_link import StatementLink, set_short_keepalive
-from kingbus.servers.wire.driver import ClientTraits
+from kingbus.servers.statement_link import PassThroughConnection, set_short_keepalive
+from kingbus.servers.wire.driver import ClientSessionOptions
 
-_CHECK_SECONDS: Final = 1.0
+_WATCH_INTERVAL_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0
 _BRIEF_LOGIN_SECONDS: Final = 2.0
 """The time limit for a login when the relay could also answer the statement itself. Maxwell's
 library gives up if its dump has not begun within 3 s.
 """
-_SETTINGS_BYTES_MAX: Final = 16 << 10
-_HUNG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
+_PENDING_SETS_BYTES_MAX: Final = 16 << 10
+_POLL_HANGUP_FLAG: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
 
 _T = TypeVar("_T")
@@ -51,7 +55,7 @@ class SourceSession:
         account: Callable[[], SourceAccount],
         connection: Connection,
         *,
-        traits: ClientTraits,
+        traits: ClientSessionOptions,
         client: Stream,
         socket: trio.socket.SocketType,
     ) -> None:
@@ -69,7 +73,7 @@ class SourceSession:
         self._nursery: trio.Nursery | None = None
         self._failure: Exception | None = None
         self._next_try_at = float("-inf")
-        self.link: StatementLink | None = None
+        self.link: PassThroughConnection | None = None
         self.charset: Charset | None = None
         """The character set in which the source returned results when `settle` last waited for it.
         It is None until a command has been forwarded to the source.
@@ -86,27 +90,27 @@ class SourceSession:
         return self._copy is not None and not self._copy.is_idle
 
     @property
-    def takes_error(self) -> bool:
+    def can_send_error(self) -> bool:
         """Whether an error can be sent to the client now."""
-        return self._copy is None or self._copy.takes_error
+        return self._copy is None or self._copy.can_send_error
 
     async def run(self, commands: Callable[[], Awaitable[_T]]) -> _T | None:
         """Run the client's commands. Raises their error, or a MySQLError if the session is lost."""
-        self._connection.interrupt = self._interrupt
+        self._connection.interrupt = self._kill_running_query
         try:
             async with trio.open_nursery() as self._nursery:
-                result = await self._guarded(commands)
+                result = await self._run_and_record_failure(commands)
                 self._nursery.cancel_scope.cancel()
         finally:
             self._connection.interrupt = None
             await self._close()
         if isinstance(self._failure, SourceUnreachableError):
-            raise source_session_ended(str(self._failure))
+            raise source_session_ended_error(str(self._failure))
         if self._failure is not None:
             raise self._failure
         return result
 
-    async def _guarded(self, task: Callable[[], Awaitable[_T]]) -> _T | None:
+    async def _run_and_record_failure(self, task: Callable[[], Awaitable[_T]]) -> _T | None:
         try:
             return await task()
         except Exception as error:  # noqa: BLE001 - `run` raises it, outside of the nursery
@@ -126,30 +130,30 @@ class SourceSession:
             # Kill the session: a running statement that sends nothing does not notice the closed
             # connection, and would keep its locks.
             with trio.move_on_after(_KILL_SECONDS_MAX, shield=True), suppress(KingbusError):
-                await self._kill("CONNECTION")
+                await self._send_kill_to_source("CONNECTION")
 
-    async def _interrupt(self) -> None:
+    async def _kill_running_query(self) -> None:
         is_asked = self._copy is not None or (self.link is not None and self.link.is_asking)
         if is_asked and self._connection.command != SLEEP:
-            await self._kill("QUERY")
+            await self._send_kill_to_source("QUERY")
 
-    async def _kill(self, what: str) -> None:
+    async def _send_kill_to_source(self, what: str) -> None:
         assert self._server is not None
         assert self.link is not None
         await self._access.kill(self._server, self._account(), self.link, what)
 
     # Connecting ----------------------------------------------------------------------------------
 
-    def can_keep(self, setting: bytes) -> bool:
+    def can_defer_set(self, setting: bytes) -> bool:
         """Return whether this SET command can be stored until the session on the source begins."""
         size = sum(map(len, self._settings)) + len(setting)
-        return self.link is None and size <= _SETTINGS_BYTES_MAX
+        return self.link is None and size <= _PENDING_SETS_BYTES_MAX
 
     def keep(self, setting: bytes) -> None:
         """Store a SET command, to be sent first when the session on the source begins."""
         self._settings.append(setting)
 
-    def forget_settings(self) -> None:
+    def drop_deferred_sets(self) -> None:
         """Drop the stored SET commands, because the client has reset its connection."""
         self._settings.clear()
 
@@ -170,36 +174,36 @@ class SourceSession:
             try:
                 opened = await self._open(_BRIEF_LOGIN_SECONDS)
             except MySQLError:
-                self._next_try_at = trio.current_time() + PROBE_SECONDS
+                self._next_try_at = trio.current_time() + FROZEN_CHECK_CACHE_SECONDS
             else:
-                await self._begin(*opened)
+                await self._start_session(*opened)
         return self.link is not None
 
-    async def connected(self) -> StatementLink:
+    async def connected(self) -> PassThroughConnection:
         """Return the connection to the source, opening it if necessary."""
         if self.link is None:
-            await self._begin(*await self._open())
-        self._check_source()
+            await self._start_session(*await self._open())
+        self._check_source_unchanged()
         assert self.link is not None
         return self.link
 
-    async def _open(self, seconds: float = 0) -> tuple[SourceServer, StatementLink]:
+    async def _open(self, seconds: float = 0) -> tuple[SourceServer, PassThroughConnection]:
         server = self._access.present()
         return server, await self._access.open(server, self._account(), self._traits, seconds)
 
-    async def _begin(self, server: SourceServer, link: StatementLink) -> None:
+    async def _start_session(self, server: SourceServer, link: PassThroughConnection) -> None:
         try:
-            await self._prepare(link)
+            await self._replay_session_settings(link)
         except BaseException:
             link.close()
             raise
         self._server, self.link = server, link
         set_short_keepalive(self._socket)
         assert self._nursery is not None
-        self._nursery.start_soon(self._guarded, self._watch)
-        self._nursery.start_soon(self._guarded, self._watch_silence)
+        self._nursery.start_soon(self._run_and_record_failure, self._watch_for_disconnect)
+        self._nursery.start_soon(self._run_and_record_failure, self._watch_for_frozen_source)
 
-    async def _prepare(self, link: StatementLink) -> None:
+    async def _replay_session_settings(self, link: PassThroughConnection) -> None:
         # Turn autocommit on, because the relay reported that state to the client at login.
         await link.ask("SET autocommit = 1")
         if self._session.database:
@@ -213,22 +217,22 @@ class SourceSession:
             ) from error
         self._settings.clear()
 
-    def _check_source(self) -> None:
+    def _check_source_unchanged(self) -> None:
         assert self._server is not None
         if not self._access.is_present(self._server):
             raise SourceUnreachableError(f"{self._server.address} is no longer the source")
 
-    async def _watch(self) -> None:
+    async def _watch_for_disconnect(self) -> None:
         """Raise once the source changes, the login becomes invalid, or the client hangs up.
 
         The client's socket is polled, since it is not read while the relay waits for an answer.
         """
         poll = select.poll()
-        poll.register(self._socket.fileno(), _HUNG_UP)
+        poll.register(self._socket.fileno(), _POLL_HANGUP_FLAG)
         while True:
-            with trio.move_on_after(_CHECK_SECONDS):
+            with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
                 await self._access.changed().wait()
-            self._check_source()
+            self._check_source_unchanged()
             if self._copy is not None or self._connection.command == SLEEP:
                 # Check the login only at these times, and never while the user changes their own
                 # password.
@@ -236,7 +240,7 @@ class SourceSession:
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed")
 
-    async def _watch_silence(self) -> None:
+    async def _watch_for_frozen_source(self) -> None:
         """Watch for a source that has stopped answering.
 
         A statement may take hours, so silence counts only if logins get no answer either.
@@ -246,10 +250,10 @@ class SourceSession:
         assert server is not None
 
         def is_overdue() -> bool:
-            return self.is_busy and link.silent_seconds >= PROBE_SECONDS
+            return self.is_busy and link.silent_seconds >= FROZEN_CHECK_CACHE_SECONDS
 
         while True:
-            await trio.sleep(_CHECK_SECONDS)
+            await trio.sleep(_WATCH_INTERVAL_SECONDS)
             is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
             # Check again, because the answer may have arrived during the test login.
             if is_frozen and is_overdue():
@@ -269,7 +273,7 @@ class SourceSession:
             self._copy = AnswerCopy(link, self._client, self._mark_idle)
             self._copy.expect_answer()
             assert self._nursery is not None
-            self._nursery.start_soon(self._guarded, self._copy.run)
+            self._nursery.start_soon(self._run_and_record_failure, self._copy.run)
         await link.send(command)
 
     def _mark_idle(self) -> None:
@@ -278,9 +282,9 @@ class SourceSession:
     async def finish(self) -> None:
         """Stop copying answers before a dump begins, without waiting long for an idle source."""
         if self._copy is not None and self._copy.is_idle:
-            with trio.move_on_after(_CHECK_SECONDS):
+            with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
                 await self.settle()
-            if self.takes_error:
+            if self.can_send_error:
                 self._copy = None
         if self._copy is not None:
             await self.settle()

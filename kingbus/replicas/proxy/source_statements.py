@@ -9,24 +9,24 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, too_much_work
+from kingbus.mysql.errors import MySQLError, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
-from kingbus.sql.routes import LOG_VARIABLES, first_words
-from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Kind, Token, tokens_of
+from kingbus.sql.routes import RELAY_BINLOG_VARIABLES, first_words
+from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Kind, Token, tokenize_sql
 
-_REWRITE_KEYWORDS: Final = (*LOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
-_EDITS_MAX: Final = 32
+_REWRITE_KEYWORDS: Final = (*RELAY_BINLOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
+_STATEMENT_EDITS_MAX: Final = 32
 """The most replacements in one statement. Each replacement may insert a long GTID set."""
 _REWRITABLE_VERBS: Final = frozenset({"SELECT", "SET", "DO", "WITH", ""})
 """The first words of statements that may be rewritten. Definitions of views and routines are not,
 because they would keep the current values for good.
 """
 
-FILE_PARAMETER: Final = "REPLACE(CONCAT(@kingbus_mark, ?), @kingbus_served, @kingbus_file)"
+FILE_NAME_PARAMETER_SQL: Final = "REPLACE(CONCAT(@kingbus_mark, ?), @kingbus_served, @kingbus_file)"
 """An SQL expression that converts a parameter from a served file name to the source's name; see
-`file_variables`.
+`build_set_file_variables`.
 """
-_PRIVILEGES: Final = (
+_USER_PRIVILEGES_SUBQUERY: Final = (
     "(SELECT GRANTEE, TABLE_CATALOG, PRIVILEGE_TYPE, IS_GRANTABLE"
     " FROM information_schema.USER_PRIVILEGES"
     " UNION SELECT GRANTEE, TABLE_CATALOG, 'REPLICATION SLAVE', IS_GRANTABLE"
@@ -34,8 +34,17 @@ _PRIVILEGES: Final = (
     " WHERE GRANTEE = CONCAT(QUOTE(SUBSTRING_INDEX(CURRENT_USER(), '@', 1)), '@',"
     " QUOTE(SUBSTRING_INDEX(CURRENT_USER(), '@', -1))))"
 )
-_CLAUSES: Final = ("FROM", "INTO", "WHERE", "GROUP", "HAVING", "ORDER", "LIMIT", "UNION")
-_JOINS: Final = (
+_SELECT_CLAUSE_KEYWORDS: Final = (
+    "FROM",
+    "INTO",
+    "WHERE",
+    "GROUP",
+    "HAVING",
+    "ORDER",
+    "LIMIT",
+    "UNION",
+)
+_JOIN_KEYWORDS: Final = (
     "JOIN",
     "INNER",
     "LEFT",
@@ -47,15 +56,15 @@ _JOINS: Final = (
     "USING",
     "FOR",
 )
-_MODIFIERS: Final = re.compile(
+_SELECT_MODIFIER_PATTERN: Final = re.compile(
     r"ALL|DISTINCT(ROW)?|HIGH_PRIORITY|STRAIGHT_JOIN|SQL_\w+", re.IGNORECASE
 )
-_BEFORE_OPERAND: Final = re.compile(
+_OPERATOR_KEYWORD_PATTERN: Final = re.compile(
     r"AND|OR|XOR|NOT|IS|R?LIKE|REGEXP|ESCAPE|BETWEEN|DIV|MOD|COLLATE|BINARY|[XBN]|_\w+",
     re.IGNORECASE,
 )
 
-_Edit = tuple[int, int, str]
+_TextReplacement = tuple[int, int, str]
 """A replacement in a statement's text: the start offset, the end offset and the new text."""
 
 
@@ -68,8 +77,8 @@ def rewritten(
 ) -> bytes:
     """Return the statement with the relay's variables, file names and privileges substituted.
 
-    `variable` returns the SQL for one of `LOG_VARIABLES`. `source_names` maps served file names to
-    the source's names.
+    `variable` returns the SQL for one of `RELAY_BINLOG_VARIABLES`. `source_names` maps served file
+    names to the source's names.
     """
     if len(text) > STATEMENT_CHARS_MAX:
         return text
@@ -80,7 +89,7 @@ def rewritten(
     ):
         return text
     try:
-        tokens = tokens_of(sql)
+        tokens = tokenize_sql(sql)
     except MySQLError:
         return text
     found = chain(
@@ -88,9 +97,11 @@ def rewritten(
         _file_name_edits(tokens, source_names),
         _privilege_edits(tokens) if may_replicate else (),
     )
-    edits = list(islice(found, _EDITS_MAX + 1))
-    if len(edits) > _EDITS_MAX:
-        raise too_much_work("uses of the relay's values in a statement", _EDITS_MAX)
+    edits = list(islice(found, _STATEMENT_EDITS_MAX + 1))
+    if len(edits) > _STATEMENT_EDITS_MAX:
+        raise work_limit_exceeded_error(
+            "uses of the relay's values in a statement", _STATEMENT_EDITS_MAX
+        )
     parts: list[str] = []
     done = 0
     for start, end, replacement in sorted([*edits, *_alias_edits(sql, tokens, edits)]):
@@ -99,7 +110,7 @@ def rewritten(
     return " ".join((*parts, sql[done:])).encode(errors="surrogateescape")
 
 
-def constant(value: Value, charset: str = "ascii") -> str:
+def format_sql_constant(value: Value, charset: str = "ascii") -> str:
     """Format a value as SQL that means the same in every sql_mode and character set."""
     if not isinstance(value, str):
         return "NULL" if value is None else str(value)
@@ -109,23 +120,25 @@ def constant(value: Value, charset: str = "ascii") -> str:
     return f"_utf8mb4 X'{value.encode().hex()}'"
 
 
-def file_variables(served: str, name: str) -> str:
-    """Build the SET statement for the user variables that `FILE_PARAMETER` reads.
+def build_set_file_variables(served: str, name: str) -> str:
+    """Build the SET statement for the user variables that `FILE_NAME_PARAMETER_SQL` reads.
 
     If the served name differs from the source's, a prefix makes all other names invalid, because
     the source could have a different file of such a name.
     """
     mark = "" if served == name else ":"
     values = {"mark": mark, "served": mark + served, "file": name}
-    return "SET " + ", ".join(f"@kingbus_{key} = {constant(text)}" for key, text in values.items())
+    return "SET " + ", ".join(
+        f"@kingbus_{key} = {format_sql_constant(text)}" for key, text in values.items()
+    )
 
 
 def _variable_edits(
     tokens: Sequence[Token], variable: Callable[[str], str | None]
-) -> Iterator[_Edit]:
+) -> Iterator[_TextReplacement]:
     is_set = tokens[0].is_word("SET")
     for at, token in enumerate(tokens):
-        if token.kind is not Kind.SYSTEM_VARIABLE or token.text not in LOG_VARIABLES:
+        if token.kind is not Kind.SYSTEM_VARIABLE or token.text not in RELAY_BINLOG_VARIABLES:
             continue
         is_target = is_set and (at == 1 or tokens[at - 1].text == ",")
         is_target = is_target and tokens[at + 1].text in {"=", ":="}
@@ -134,42 +147,50 @@ def _variable_edits(
             yield token.start, token.end, value
 
 
-def _file_name_edits(tokens: Sequence[Token], source_names: Mapping[str, str]) -> Iterator[_Edit]:
+def _file_name_edits(
+    tokens: Sequence[Token], source_names: Mapping[str, str]
+) -> Iterator[_TextReplacement]:
     for function, file in zip(tokens, tokens[2:], strict=False):
         if not function.is_word("BINLOG_GTID_POS"):
             continue
         if file.kind is Kind.OPERATOR and file.text == "?":
-            yield file.start, file.end, FILE_PARAMETER
+            yield file.start, file.end, FILE_NAME_PARAMETER_SQL
         elif file.kind is Kind.STRING and (name := source_names.get(file.text[1:-1])):
-            yield file.start, file.end, constant(name)
+            yield file.start, file.end, format_sql_constant(name)
 
 
-def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_Edit]:
+def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
     for schema, dot, table, after in zip(tokens, tokens[1:], tokens[2:], tokens[3:], strict=False):
         name = (schema.text + dot.text + table.text).lower()
         if name == "information_schema.user_privileges" and after.text != ".":
             is_named = after.kind in {Kind.WORD, Kind.QUOTED}
-            is_named = is_named and not after.is_word(*_CLAUSES, *_JOINS)
-            yield schema.start, table.end, _PRIVILEGES + ("" if is_named else f" {table.text}")
+            is_named = is_named and not after.is_word(*_SELECT_CLAUSE_KEYWORDS, *_JOIN_KEYWORDS)
+            yield (
+                schema.start,
+                table.end,
+                _USER_PRIVILEGES_SUBQUERY + ("" if is_named else f" {table.text}"),
+            )
 
 
-def _alias_edits(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> Iterator[_Edit]:
+def _alias_edits(
+    sql: str, tokens: Sequence[Token], edits: Sequence[_TextReplacement]
+) -> Iterator[_TextReplacement]:
     """Yield an alias for each changed column that has none, since servers name it after its
     text.
     """
-    for first, last in _columns(tokens):
+    for first, last in _select_column_ranges(tokens):
         start, end = tokens[first].start, tokens[last].end
-        if any(start <= at < end for at, _, _ in edits) and not _is_alias(tokens, last):
+        if any(start <= at < end for at, _, _ in edits) and not _is_column_alias(tokens, last):
             yield end, end, "AS `{}`".format(sql[start:end][:255].replace("`", "``"))
 
 
-def _columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
+def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     """Yield the indexes of the first and last token of each column of each SELECT."""
     # For each depth of parentheses, this holds the index of the current column's first token.
     starts: list[int | None] = [None]
     for at, token in enumerate(tokens):
         operator = token.text if token.kind is Kind.OPERATOR else ""
-        is_clause = token.is_word(*_CLAUSES) and tokens[at - 1].text != "."
+        is_clause = token.is_word(*_SELECT_CLAUSE_KEYWORDS) and tokens[at - 1].text != "."
         is_end = is_clause or operator in {",", ")", ";"} or token.kind is Kind.END
         if is_end and (start := starts[-1]) is not None:
             yield start, at - 1
@@ -179,16 +200,18 @@ def _columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
         elif operator == ")" and len(starts) > 1:
             starts.pop()
         elif token.is_word("SELECT") or (
-            starts[-1] == at and token.kind is Kind.WORD and _MODIFIERS.fullmatch(token.text)
+            starts[-1] == at
+            and token.kind is Kind.WORD
+            and _SELECT_MODIFIER_PATTERN.fullmatch(token.text)
         ):
             starts[-1] = at + 1
 
 
-def _is_alias(tokens: Sequence[Token], at: int) -> bool:
+def _is_column_alias(tokens: Sequence[Token], at: int) -> bool:
     """Return whether a column's last token is an alias: a name after AS or a whole expression."""
     last, before = tokens[at], tokens[at - 1]
     if last.kind not in {Kind.WORD, Kind.QUOTED, Kind.STRING} or last.is_word("END"):
         return False
     if before.kind is Kind.OPERATOR:
         return before.text == ")"
-    return before.kind is not Kind.WORD or not _BEFORE_OPERAND.fullmatch(before.text)
+    return before.kind is not Kind.WORD or not _OPERATOR_KEYWORD_PATTERN.fullmatch(before.text)

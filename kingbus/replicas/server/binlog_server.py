@@ -27,17 +27,17 @@ from kingbus.mysql.errors import MySQLError, too_many_connections
 from kingbus.mysql.messages import encode_err
 from kingbus.mysql.packet import encode_payload
 from kingbus.net.connection_limits import ConnectionLimiter, SharedLimits, Slot, part
-from kingbus.net.open_files import REPLICAS_MAX, PortLimits
+from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, PortLimits
 from kingbus.net.sockets import ListenError, open_listeners
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import Attempts
+from kingbus.replicas.attempts import AttachAttempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaStatus
 from kingbus.replicas.proxy.source_access import SourceAccess
 from kingbus.replicas.server.client import Client
-from kingbus.replicas.server.client_wire import FAREWELL_SECONDS_MAX
+from kingbus.replicas.server.client_wire import FINAL_PACKET_SECONDS_MAX
 from kingbus.replicas.server.context import Dumper
-from kingbus.replicas.server.session_rights import refusal_of_dump
-from kingbus.retention.departures import Departure
+from kingbus.replicas.server.session_rights import error_if_dump_not_allowed
+from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
 
@@ -47,17 +47,17 @@ id when it moves to another channel. If the id is in use there anyway, the login
 next login gets another id.
 """
 
-CONNECTIONS_MAX = REPLICAS_MAX
+CONNECTIONS_MAX = REPLICA_CONNECTIONS_MAX
 """The most connections of clients. The limit of open files may lower it."""
 
-BEGIN_SECONDS_MAX = 2.0
+STARTUP_WAIT_SECONDS_MAX = 2.0
 """How long `start` waits for `run` to begin."""
-PASSWORD_CHECKS_MAX = 2
+PARALLEL_PASSWORD_CHECKS_MAX = 2
 """The most password checks at once. Each takes 16 MiB and 50 ms of a core, so more would only use
 memory.
 """
 
-_BEYOND_SOURCE_IDS = 1 << 30
+_HIGH_THREAD_ID_OFFSET = 1 << 30
 
 _log = get_logger("binlog_server")
 
@@ -139,8 +139,8 @@ class BinlogServer:
         serve, and otherwise None.
         """
         self.tell_members = tell_members
-        """A function that reports the ended binlog dumps (see `take_left`) to the other nodes of
-        the cluster.
+        """A function that reports the ended binlog dumps (see `pop_ended_dumps`) to the other nodes
+        of the cluster.
         """
         self.source_access = source_access
         self.passes_through = False
@@ -165,12 +165,12 @@ class BinlogServer:
         self.revoked = Revocations()
         """Revoked client certificates."""
         self.failed_logins = FailedLogins()
-        self.attempts = Attempts()
+        self.attempts = AttachAttempts()
         self.connections = ConnectionRegistry(
             properties, clock=clock, first_thread_id=first_thread_id(channel)
         )
         self.semi_sync = metrics.SemiSyncMetrics(properties.channel_name)
-        self.password_limiter = trio.CapacityLimiter(PASSWORD_CHECKS_MAX)
+        self.password_limiter = trio.CapacityLimiter(PARALLEL_PASSWORD_CHECKS_MAX)
         self._nursery: trio.Nursery | None = None
         self._listening: trio.CancelScope | None = None
         self._address: Address | None = None
@@ -216,7 +216,7 @@ class BinlogServer:
         async with self._changing:
             # Wait briefly for `run` to begin, because the replication channel may have just been
             # added.
-            with trio.move_on_after(BEGIN_SECONDS_MAX):
+            with trio.move_on_after(STARTUP_WAIT_SECONDS_MAX):
                 await self._begun.wait()
             if self._nursery is None:
                 raise ListenError(f"not listening on {address} yet", hint="repeating is safe")
@@ -239,7 +239,7 @@ class BinlogServer:
                 self._listening = self._address = None
                 _log.info("no longer listening for replicas")
             self._end_connections()
-            with trio.move_on_after(2 * FAREWELL_SECONDS_MAX):
+            with trio.move_on_after(2 * FINAL_PACKET_SECONDS_MAX):
                 await self.connections.wait_empty()
 
     async def _listen(
@@ -252,13 +252,16 @@ class BinlogServer:
             task_status.started(scope)
             assert self._nursery is not None, "it runs"
             await self._limiter.serve(
-                listeners, self._serve, refuse=self._refuse, nursery=self._nursery
+                listeners,
+                self._serve_connection,
+                refuse=self._send_too_many_connections,
+                nursery=self._nursery,
             )
 
     def _end_connections(self) -> None:
         is_gone = self.gone() is not None
         if is_gone:
-            self._end_refused()
+            self._end_unauthorized_dumps()
         for connection in (*self.connections, *self._handed_over):
             if is_gone and connection.dump is not None:
                 # Leave this dump running, because it ends as soon as the replica has received the
@@ -267,14 +270,16 @@ class BinlogServer:
             connection.stopping = True
             connection.scope.cancel()
 
-    def _end_refused(self) -> None:
+    def _end_unauthorized_dumps(self) -> None:
         gone = self.gone()
-        self.connections.end_refused(lambda connection: gone or refusal_of_dump(connection, self))
+        self.connections.end_unauthorized_dumps(
+            lambda connection: gone or error_if_dump_not_allowed(connection, self)
+        )
 
     # What the node sets and shows ----------------------------------------------------------------
 
     @property
-    def login_context(self) -> ssl.SSLContext | None:
+    def login_tls_context(self) -> ssl.SSLContext | None:
         """The TLS context for the next login.
 
         Certificates are requested from clients only once an account needs one. From then on,
@@ -293,17 +298,17 @@ class BinlogServer:
             # Jump to a random, high range of thread ids. Drivers send KILL on a new connection,
             # which may reach another node. The id must not match a connection that takes a snapshot
             # there, nor a session on the source.
-            skipped = _BEYOND_SOURCE_IDS + secrets.randbits(THREAD_ID_BITS - 2)
+            skipped = _HIGH_THREAD_ID_OFFSET + secrets.randbits(THREAD_ID_BITS - 2)
             self.connections.skip_thread_ids(skipped)
-        self._end_refused()
+        self._end_unauthorized_dumps()
 
     def revoke(self, revoked: Revocations) -> None:
         """Refuse these certificates from now on, with the same effect as `set_users`."""
         if revoked != self.revoked:
             self.revoked = revoked
-            self._end_refused()
+            self._end_unauthorized_dumps()
 
-    def note_handed_over(self, connection: Connection) -> None:
+    def track_moved_connection(self, connection: Connection) -> None:
         """Remember a connection that another channel's server has taken over.
 
         The connection ends when either server stops.
@@ -318,11 +323,11 @@ class BinlogServer:
         """Yield the replica uuid and current file of every running dump."""
         return self.connections.reading()
 
-    def take_left(self) -> list[Departure]:
+    def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
         """Return and forget the dumps that ended since the last call, keeping each replica's last
         dump.
         """
-        return self.connections.take_left()
+        return self.connections.pop_ended_dumps()
 
     def replicas(self) -> Collection[ReplicaStatus]:
         """Return the status of every replica that has a running dump."""
@@ -332,18 +337,18 @@ class BinlogServer:
         """Return the identifier (`Session.replica`) of every replica that has a running dump."""
         return [session.replica for session in self.connections.reading_sessions()]
 
-    def has_followers(self) -> bool:
+    def has_movable_replicas(self) -> bool:
         """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
         return any(session.keeps_list for session in self.connections.reading_sessions())
 
     def can_send_away(self) -> bool:
         """Return whether another node accepts replicas."""
         nodes = self.properties.source_nodes()
-        return any(node.takes_replicas and not node.is_asked for node in nodes)
+        return any(node.accepts_new_replicas and not node.is_asked for node in nodes)
 
     # Connections ---------------------------------------------------------------------------------
 
-    async def _serve(self, stream: trio.SocketStream, slot: Slot) -> None:
+    async def _serve_connection(self, stream: trio.SocketStream, slot: Slot) -> None:
         """Handle one connection from accept to close. The caller handles errors and closes it."""
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
         connection = self._connection(stream)
@@ -356,7 +361,7 @@ class BinlogServer:
             self._handed_over.discard(connection)
             metrics.SERVER_CONNECTIONS.dec()
 
-    async def _refuse(self, stream: trio.SocketStream) -> None:
+    async def _send_too_many_connections(self, stream: trio.SocketStream) -> None:
         """Refuse a client with "Too many connections", which MySQL sends in place of a greeting."""
         error = encode_err(too_many_connections(), with_sqlstate=False)
         await stream.send_all(encode_payload(error, 0)[0])

@@ -24,15 +24,15 @@ from kingbus.pb.command_pb2 import ServerCertificate
 from kingbus.security.certificate_files import load_pem
 from kingbus.security.secrets import ClusterSecret, Secret, SecretError
 
-COMMON_NAME: Final = "kingbus_Auto_Generated_Server_Certificate"
-KEY_BITS: Final = 2048
-VALID: Final = timedelta(days=3650)
-RENEWED_BEFORE: Final = timedelta(days=30)
+CERTIFICATE_COMMON_NAME: Final = "kingbus_Auto_Generated_Server_Certificate"
+RSA_KEY_BITS: Final = 2048
+CERTIFICATE_LIFETIME: Final = timedelta(days=3650)
+RENEWAL_LEAD_TIME: Final = timedelta(days=30)
 CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """Certificates are backdated by this much, for clients with slow clocks."""
 
-KEY_PURPOSE: Final = "server-certificate-key"
-LOGIN_KEY_PURPOSE: Final = "server-login-key"
+TLS_KEY_SEAL_PURPOSE: Final = "server-certificate-key"
+LOGIN_KEY_SEAL_PURPOSE: Final = "server-login-key"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,18 +49,20 @@ class GeneratedCertificate:
         """Generate the cluster's first certificate and its keys. This takes about 0.2 s of a
         core.
         """
-        return cls._signed(now, number=1, login_key=_pem(_new_key()))
+        return cls._create_self_signed(
+            now, number=1, login_key=_private_key_to_pem(_generate_rsa_key())
+        )
 
     def renewed(self, now: datetime) -> Self:
         """Generate the next certificate. The login key stays, since clients may have it in a
         file.
         """
-        return self._signed(now, number=self.number + 1, login_key=self.login_key)
+        return self._create_self_signed(now, number=self.number + 1, login_key=self.login_key)
 
     @classmethod
-    def _signed(cls, now: datetime, *, number: int, login_key: Secret) -> Self:
-        key = _new_key()
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, COMMON_NAME)])
+    def _create_self_signed(cls, now: datetime, *, number: int, login_key: Secret) -> Self:
+        key = _generate_rsa_key()
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CERTIFICATE_COMMON_NAME)])
         begin = now - CLOCK_SKEW_MAX
         signed = (
             x509.CertificateBuilder()
@@ -69,16 +71,18 @@ class GeneratedCertificate:
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(begin)
-            .not_valid_after(begin + VALID)
+            .not_valid_after(begin + CERTIFICATE_LIFETIME)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .sign(key, hashes.SHA256())
         )
         text = signed.public_bytes(serialization.Encoding.PEM).decode()
-        return cls(number=number, certificate=text, key=_pem(key), login_key=login_key)
+        return cls(
+            number=number, certificate=text, key=_private_key_to_pem(key), login_key=login_key
+        )
 
     def is_due(self, now: datetime) -> bool:
         """Return whether the certificate expires soon enough to be renewed."""
-        return now > self.x509.not_valid_after_utc - RENEWED_BEFORE
+        return now > self.x509.not_valid_after_utc - RENEWAL_LEAD_TIME
 
     @property
     def x509(self) -> x509.Certificate:
@@ -97,8 +101,8 @@ class GeneratedCertificate:
         return ServerCertificate(
             number=self.number,
             certificate=self.certificate,
-            key=secret.seal(self.key.reveal(), KEY_PURPOSE),
-            login_key=secret.seal(self.login_key.reveal(), LOGIN_KEY_PURPOSE),
+            key=secret.seal(self.key.reveal(), TLS_KEY_SEAL_PURPOSE),
+            login_key=secret.seal(self.login_key.reveal(), LOGIN_KEY_SEAL_PURPOSE),
         )
 
     @classmethod
@@ -107,8 +111,8 @@ class GeneratedCertificate:
         return cls(
             number=stored.number,
             certificate=stored.certificate,
-            key=Secret(secret.open(stored.key, KEY_PURPOSE)),
-            login_key=Secret(secret.open(stored.login_key, LOGIN_KEY_PURPOSE)),
+            key=Secret(secret.open(stored.key, TLS_KEY_SEAL_PURPOSE)),
+            login_key=Secret(secret.open(stored.login_key, LOGIN_KEY_SEAL_PURPOSE)),
         )
 
     def context(self, *, old_clients: bool) -> ssl.SSLContext:
@@ -166,11 +170,11 @@ def _parse_certificate(certificate: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate(certificate.encode())
 
 
-def _new_key() -> rsa.RSAPrivateKey:
-    return rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS)
+def _generate_rsa_key() -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(public_exponent=65537, key_size=RSA_KEY_BITS)
 
 
-def _pem(key: rsa.RSAPrivateKey) -> Secret:
+def _private_key_to_pem(key: rsa.RSAPrivateKey) -> Secret:
     text = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,

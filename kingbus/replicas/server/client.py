@@ -29,7 +29,7 @@ from kingbus.mysql.commands import (
     UnknownCommand,
 )
 from kingbus.mysql.constants import (
-    PROBE_FILE,
+    LOGIN_PROBE_FILE_NAME,
     SESSION_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
@@ -54,18 +54,18 @@ from kingbus.replicas.server.client_dump import ClientDump
 from kingbus.replicas.server.client_login import ClientLogin
 from kingbus.replicas.server.client_wire import ClientGoneError, ClientWire
 from kingbus.replicas.server.context import ServerContext
-from kingbus.replicas.server.dump_command import request_of, sender_of
-from kingbus.retention.departures import refusal_of
-from kingbus.servers.wire.driver import ClientTraits
-from kingbus.sql.audit_text import kill_of
+from kingbus.replicas.server.dump_command import build_dump_request, build_identity_only_request
+from kingbus.retention.departures import classify_replica_refusal
+from kingbus.servers.wire.driver import ClientSessionOptions
+from kingbus.sql.audit_text import describe_kill_for_audit
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.queries import Session, answer
 
 IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""
-REASON_SECONDS_MAX = 30.0
+ERROR_DELIVERY_SECONDS_MAX = 30.0
 """How long an idle client can still learn why its session at the source has ended."""
-REPORT_SECONDS_MAX = 2.0
+REFUSAL_REPORT_SECONDS_MAX = 2.0
 """The time limit for reporting a refused dump to the other members."""
 
 _log = get_logger("binlog_server")
@@ -109,8 +109,8 @@ class Client:
     async def _serve_client(self) -> None:
         try:
             await self._wire.send(self._protocol.greeting())
-            if await self._login.run() and (command := await self._until_dump()):
-                await self._dump(command)
+            if await self._login.run() and (command := await self._serve_until_dump_command()):
+                await self._serve_dump_command(command)
         except ProtocolError as error:
             _log.info(
                 "a client violated the protocol",
@@ -118,13 +118,13 @@ class Client:
                 error=error.message,
             )
             if self._wire.compressed is not None:
-                self._wire.compressed.answer_follows()
+                self._wire.compressed.continue_frame_numbering()
             await self._send_final_error(error)
 
     async def _send_final_error(self, error: MySQLError) -> None:
         """Send a final error to the client, unless it would land inside an answer of the source."""
-        if self._passing is None or self._passing.source.takes_error:
-            await self._wire.farewell(error)
+        if self._passing is None or self._passing.source.can_send_error:
+            await self._wire.send_final_error(error)
 
     # Commands ------------------------------------------------------------------------------------
 
@@ -133,20 +133,20 @@ class Client:
         assert self._connection.session is not None
         return self._connection.session
 
-    async def _until_dump(self) -> BinlogDump | BinlogDumpGtid | None:
+    async def _serve_until_dump_command(self) -> BinlogDump | BinlogDumpGtid | None:
         """Answer commands until one asks for a dump; None if the connection is to be closed."""
-        source = self._source_session()
+        source = self._create_source_session()
         try:
             if source is None:
-                return await self._commands()
+                return await self._run_command_loop()
             self._passing = PassThrough(
                 source,
                 self._protocol,
                 self._session,
-                ask_relay=self._ask_relay,
+                ask_relay=self._execute_on_relay,
                 is_greeted=self.server.connections.passes_through,
             )
-            return await source.run(self._commands)
+            return await source.run(self._run_command_loop)
         except ProtocolError:
             raise
         except MySQLError as error:
@@ -160,19 +160,19 @@ class Client:
 
         Clients show an error only if it is the answer to a command.
         """
-        with trio.move_on_after(REASON_SECONDS_MAX):
+        with trio.move_on_after(ERROR_DELIVERY_SECONDS_MAX):
             if self._protocol.phase is Phase.COMMAND and not self._wire.is_sending:
-                await self._command()
+                await self._read_command()
         return self._protocol.phase is Phase.ANSWER
 
-    async def _command(self) -> Event:
+    async def _read_command(self) -> Event:
         while isinstance(event := await self._wire.event(), Send):
             await self._wire.send(event.data)
         if self._wire.compressed is not None:
-            self._wire.compressed.answer_follows()
+            self._wire.compressed.continue_frame_numbering()
         return event
 
-    def _source_session(self) -> SourceSession | None:
+    def _create_source_session(self) -> SourceSession | None:
         login, access = self._connection.login, self.server.source_access
         if login is None or login.queries is None or access is None:
             return None
@@ -185,7 +185,7 @@ class Client:
             now = self.server.users.since(login)
             return now.queries if now and now.queries and now.queries == at_login else at_login
 
-        traits = ClientTraits(
+        traits = ClientSessionOptions(
             capabilities=self._protocol.capabilities & SESSION_CAPABILITIES,
             charset=self._protocol.charset,
         )
@@ -198,7 +198,7 @@ class Client:
             socket=self._wire.socket,
         )
 
-    async def _commands(self) -> BinlogDump | BinlogDumpGtid | None:
+    async def _run_command_loop(self) -> BinlogDump | BinlogDumpGtid | None:
         passing = self._passing
         while True:
             if passing is None or not passing.source.is_busy:
@@ -208,7 +208,7 @@ class Client:
             # source's own wait_timeout ends the copying.
             is_copying = passing is not None and passing.source.is_copying
             with trio.move_on_after(math.inf if is_copying else IDLE_SECONDS_MAX):
-                event = await self._command()
+                event = await self._read_command()
             if event is None or isinstance(event, Quit):
                 return None
             self._login.check()
@@ -216,20 +216,20 @@ class Client:
                 if passing is not None:
                     await passing.source.finish()
                 return event
-            await self._respond(event)
+            await self._respond_to_command(event)
 
-    async def _respond(self, event: Event) -> None:
+    async def _respond_to_command(self, event: Event) -> None:
         data = None
         if self._passing is not None:
             info = _processlist_text(event.sql) if isinstance(event, Query) else ""
             self._connection.doing(QUERY, now=self.server.clock(), info=info)
             data = await self._passing.answer(event)
         if data is None:
-            data = await self._answer(event)
+            data = await self._answer_locally(event)
         if data:
             await self._wire.send(data)
 
-    async def _answer(self, event: Event) -> bytes:
+    async def _answer_locally(self, event: Event) -> bytes:
         protocol = self._protocol
         try:
             match event:
@@ -258,9 +258,9 @@ class Client:
                 case SetOption():
                     return protocol.send_eof()
                 case Statistics():
-                    return protocol.send_text(self._statistics())
+                    return protocol.send_text(self._format_statistics())
                 case RegisterReplica():
-                    return self._register(event)
+                    return self._register_replica(event)
                 case UnknownCommand():
                     raise unknown_command()
                 case _:
@@ -268,58 +268,58 @@ class Client:
         except MySQLError as error:
             return protocol.send_error(error)
 
-    async def _ask_relay(self, sql: str) -> ResultSet | None:
+    async def _execute_on_relay(self, sql: str) -> ResultSet | None:
         self._connection.doing(QUERY, now=self.server.clock(), info=_processlist_text(sql))
         result = await answer(sql, session=self._session, connections=self.server.connections)
-        await self._note_kill()
+        await self._audit_kill()
         other, self._connection.interrupting = self._connection.interrupting, None
         if other is not None and other.interrupt is not None:
             await other.interrupt()
         return result
 
     async def _result(self, sql: str, *, binary: bool = False) -> bytes:
-        result = await self._ask_relay(sql)
+        result = await self._execute_on_relay(sql)
         self._protocol.status = self._session.status
         if result is not None:
             charset = self._session.system_variables.result_charset
             return self._protocol.send_result_set(result, binary=binary, charset=charset)
         return self._protocol.send_ok(warnings=len(self._session.notes))
 
-    async def _note_kill(self) -> None:
+    async def _audit_kill(self) -> None:
         killed, self._connection.killed = self._connection.killed, None
         if killed is not None:
-            change = kill_of(killed.thread_id, killed.user, killed.host)
+            change = describe_kill_for_audit(killed.thread_id, killed.user, killed.host)
             await self._session.properties.administration.note(change, by=self._session, refusal="")
 
-    def _statistics(self) -> str:
+    def _format_statistics(self) -> str:
         connections = self.server.connections
         return f"Uptime: {connections.uptime_seconds()}  Threads: {len(connections)}"
 
-    def _register(self, event: RegisterReplica) -> bytes:
+    def _register_replica(self, event: RegisterReplica) -> bytes:
         session = self._session
         if REPLICATION not in session.rights:
             # A MySQL source answers an unprivileged COM_REGISTER_SLAVE with error 1045, and a dump
             # command with error 1227.
-            self._login.note_attempt(is_refused=True)
+            self._login.record_replica_attempt(is_refused=True)
             raise access_denied(session.user, session.host, using_password=True)
         self._connection.registered = event
         return self._protocol.send_ok()
 
-    async def _dump(self, command: BinlogDump | BinlogDumpGtid) -> None:
+    async def _serve_dump_command(self, command: BinlogDump | BinlogDumpGtid) -> None:
         """Serve a dump command to its end. The connection is closed after it in any case."""
         # Programs other than servers may have the same connection attributes, but do not register.
         is_server = self._login.is_server and self._connection.registered is not None
         try:
             self._session.require(REPLICATION, privilege="REPLICATION SLAVE")
-            request = request_of(command, self._session, is_server=is_server)
+            request = build_dump_request(command, self._session, is_server=is_server)
             request = replace(request, end=self._connection.end)
         except MySQLError as error:
-            sender = sender_of(command, self._session, is_server=is_server)
+            sender = build_identity_only_request(command, self._session, is_server=is_server)
             self.server.connections.refuse_dump(self._connection, sender, error)
             await self._refuse_dump(error)
             return
-        self._login.note_attempt(is_refused=False)
-        if request.file_name == PROBE_FILE:
+        self._login.record_replica_attempt(is_refused=False)
+        if request.file_name == LOGIN_PROBE_FILE_NAME:
             # This request is kingbus's own test of a login. It must not end the server's real dump,
             # nor be recorded.
             await self._send_final_error(
@@ -331,10 +331,10 @@ class Client:
         try:
             with dump.registered():
                 if await dump.run():
-                    self._protocol.continue_at(dump.next_sequence)
+                    self._protocol.skip_to_position(dump.next_sequence)
                     await self._wire.send(self._protocol.end_dump())
         except MySQLError as error:
-            self._protocol.continue_at(dump.next_sequence)
+            self._protocol.skip_to_position(dump.next_sequence)
             await self._refuse_dump(error)
 
     async def _refuse_dump(self, error: MySQLError) -> None:
@@ -342,8 +342,8 @@ class Client:
         this node could die, and nobody would know that the replica has stopped.
         """
         try:
-            if refusal_of(error):
-                with trio.move_on_after(REPORT_SECONDS_MAX):
+            if classify_replica_refusal(error):
+                with trio.move_on_after(REFUSAL_REPORT_SECONDS_MAX):
                     await self.server.tell_members()
         finally:
             await self._send_final_error(error)

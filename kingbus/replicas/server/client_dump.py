@@ -16,20 +16,20 @@ from kingbus.log import get_logger
 from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
+    dump_replaced_error,
     fatal_dump_error,
     internal_error,
-    mariadb_replaced,
+    mariadb_dump_replaced_error,
     next_log_not_found,
-    replaced_by_same_replica,
 )
 from kingbus.replicas.connections import Connection, RunningDump
-from kingbus.replicas.dump.request import ALL_SENT, DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpProgress, DumpRequest
 from kingbus.replicas.server.context import ServerContext
-from kingbus.replicas.server.filter_record import record_filter
+from kingbus.replicas.server.filter_record import record_filtered_replica
 from kingbus.replicas.wire.streams import SendingSink, Stream, socket_of
 from kingbus.storage.errors import CorruptRecordError
 
-RECEIVE_BYTES = 64 * 1024
+RECEIVE_BUFFER_BYTES = 64 * 1024
 
 _log = get_logger("binlog_server")
 
@@ -71,7 +71,7 @@ class ClientDump:
         dump, request, thread_id = self._dump, self._dump.request, self._connection.thread_id
         self._server.connections.begin_dump(self._connection, dump)
         metrics.DUMP_CLIENTS.inc()
-        self._measure_acks()
+        self._update_semi_sync_metrics()
         _log.info(
             "dump begins",
             thread_id=thread_id,
@@ -84,12 +84,12 @@ class ClientDump:
         finally:
             metrics.DUMP_CLIENTS.dec()
             self._server.connections.end_dump(self._connection)
-            if request.end is not None and dump.progress.state == ALL_SENT:
+            if request.end is not None and dump.progress.state == STATE_ALL_SENT:
                 self._server.recovered.add(self._connection.user)
-            self._measure_acks()
+            self._update_semi_sync_metrics()
             _log.info("dump ends", thread_id=thread_id)
 
-    def _measure_acks(self) -> None:
+    def _update_semi_sync_metrics(self) -> None:
         """Update the semi-sync metrics when a dump starts or ends. A replica that reconnects may
         briefly have two dumps.
         """
@@ -98,7 +98,7 @@ class ClientDump:
             return
         connections, measured = self._server.connections, self._server.semi_sync
         measured.clients(connections.semi_sync_clients())
-        if dump.label in connections.acknowledging():
+        if dump.label in connections.semi_sync_dumps():
             measured.measure(dump.label, partial(connections.unacknowledged_bytes, dump.label))
         else:
             measured.forget(dump.label)
@@ -114,9 +114,9 @@ class ClientDump:
         finished = False
         with dump.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._drain, sink, nursery.cancel_scope)
+                nursery.start_soon(self._read_client_input, sink, nursery.cancel_scope)
                 try:
-                    await record_filter(self._connection, dump.request, nursery)
+                    await record_filtered_replica(self._connection, dump.request, nursery)
                     await self._server.dumper(dump.request, sink=sink, progress=dump.progress)
                     finished = True
                 except MySQLError as error:
@@ -136,7 +136,7 @@ class ClientDump:
         if dump.replaced:
             at, request = dump.progress, dump.request
             is_mariadb = self._server.properties.flavor == MARIADB
-            replaced = mariadb_replaced if is_mariadb else replaced_by_same_replica
+            replaced = mariadb_dump_replaced_error if is_mariadb else dump_replaced_error
             failure = replaced(request.file_name, request.position, at.file, at.position)
         elif dump.overtaken:
             failure = self._purged_file_error()
@@ -169,7 +169,7 @@ class ClientDump:
             return internal_error("the log was purged during the dump; try again later")
         return next_log_not_found(request.file_name, request.position, at.file, at.position)
 
-    async def _drain(self, sink: SendingSink, gone: trio.CancelScope) -> None:
+    async def _read_client_input(self, sink: SendingSink, gone: trio.CancelScope) -> None:
         """Read what the client sends during a dump, until it closes or the dump ends.
 
         Semi-sync acknowledgements are recorded. Anything else is ignored, as by a source.
@@ -180,7 +180,7 @@ class ClientDump:
                 # Wait for the socket to become readable first. Most replicas never send anything,
                 # and waiting in `receive_some` takes 2 kB more memory.
                 await trio.lowlevel.wait_readable(plain)
-            while data := await self._stream.receive_some(RECEIVE_BYTES):
+            while data := await self._stream.receive_some(RECEIVE_BUFFER_BYTES):
                 if dump.request.semi_sync:
                     dump.acks.receive(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):

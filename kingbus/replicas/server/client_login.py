@@ -9,13 +9,13 @@ from kingbus.accounts.users import ServerUser
 from kingbus.log import get_logger
 from kingbus.mysql import programs
 from kingbus.mysql.constants import (
-    FORMAT_CAPABILITIES,
+    FORMAT_CHANGING_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
     MySQLError,
     access_denied,
-    catching_up,
     internal_error,
+    node_catching_up_error,
 )
 from kingbus.mysql.server import (
     CheckPassword,
@@ -47,7 +47,7 @@ _log = get_logger("binlog_server")
 class ClientLogin:
     """Performs the login of one connection.
 
-    `server` is the binlog server that currently owns the connection; see `_hand_over`.
+    `server` is the binlog server that currently owns the connection; see `_move_to_user_channel`.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class ClientLogin:
                 return await self._authenticate()
         finally:
             if self._owes_password and not self._connection.stopping:
-                self._count_failure(self.user, reason="the client did not complete the login")
+                self._record_failed_login(self.user, reason="the client did not complete the login")
         _log.info("a client took too long to log in", host=self._connection.host)
         return False
 
@@ -90,20 +90,20 @@ class ClientLogin:
         while True:
             match await self._event():
                 case TlsRequested(unread=unread):
-                    context, fingerprint = self.server.login_context, self.server.fingerprint
+                    context, fingerprint = self.server.login_tls_context, self.server.fingerprint
                     assert context is not None
-                    connection.secured = await self._secure(context, unread)
+                    connection.secured = await self._start_tls(context, unread)
                     self._protocol.tls_started(fingerprint)
                 case LoginRequest(user=user, attributes=attributes):
                     self.user = user
                     self.is_server = programs.is_server(attributes)
                     self._is_prompt = programs.is_command_line_client(attributes)
-                    self._replica = programs.replica_of(attributes, self._connection.host)
-                    self._tool_process = programs.toolkit_process(attributes)
-                    if self._is_repetition():
-                        return await self._refuse_unchecked()
+                    self._replica = programs.replica_identifier(attributes, self._connection.host)
+                    self._tool_process = programs.percona_toolkit_process_id(attributes)
+                    if self._is_repeated_tool_login():
+                        return await self._refuse_repeated_login()
                     if self.server.knows_accounts and not await self.server.knows_accounts():
-                        await self._wire.farewell(catching_up())
+                        await self._wire.send_final_error(node_catching_up_error())
                         return False
                     found = users.find(user, self._connection.host)
                     account = users.account(user, found)
@@ -124,14 +124,14 @@ class ClientLogin:
                 case LoginAccepted(database=database):
                     assert found is not None, "it has a password"
                     self._owes_password = False
-                    return await self._accept(found, database)
+                    return await self._complete_login(found, database)
                 case LoginRefused() as refused:
                     self._owes_password = False
-                    return await self._refuse(refused)
+                    return await self._refuse_login(refused)
                 case event:
                     raise AssertionError(event)
 
-    async def _secure(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTls:
+    async def _start_tls(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTls:
         """Begin TLS. Raises trio.BrokenResourceError."""
         try:
             self._wire.stream, negotiated = await accept_tls(
@@ -154,7 +154,7 @@ class ClientLogin:
             raise
         return secured(*negotiated)
 
-    async def _accept(self, login: ServerUser, database: str) -> bool:
+    async def _complete_login(self, login: ServerUser, database: str) -> bool:
         connection = self._connection
         reason = ""
         if self.server.revoked.include(connection.secured):
@@ -163,11 +163,11 @@ class ClientLogin:
             reason = f"it requires {login.require}, the client has {connection.secured}"
         if reason:
             refused = LoginRefused(user=login.name, using_password=True, error=None)
-            return await self._refuse(refused, reason=reason)
+            return await self._refuse_login(refused, reason=reason)
         connection.login, connection.end = login, login.end
-        await self._delay(self.server.failed_logins.succeeded(connection.host))
-        if not self._hand_over(login):
-            await self._wire.farewell(
+        await self._delay_login(self.server.failed_logins.succeeded(connection.host))
+        if not self._move_to_user_channel(login):
+            await self._wire.send_final_error(
                 access_denied(login.name, connection.host, using_password=True)
             )
             return False
@@ -175,7 +175,7 @@ class ClientLogin:
         if server.has_identity and not await server.has_identity() and self.is_server:
             # Refuse replicas until the cluster's identity is known, because a replica would
             # remember a server uuid that is about to change.
-            await self._wire.farewell(
+            await self._wire.send_final_error(
                 internal_error("this node is still starting; try again later")
             )
             return False
@@ -207,9 +207,9 @@ class ClientLogin:
             check_login=self.check,
         )
         try:
-            self._begin(session, login, database)
+            self._set_initial_database(session, login, database)
         except MySQLError as error:
-            await self._wire.farewell(error)
+            await self._wire.send_final_error(error)
             return False
         connection.session = session
         self._slot.mark_authenticated()
@@ -218,16 +218,16 @@ class ClientLogin:
             self._wire.stream = self._wire.compressed = CompressedStream(self._wire.stream, codec)
         return True
 
-    def _begin(self, session: Session, login: ServerUser, database: str) -> None:
+    def _set_initial_database(self, session: Session, login: ServerUser, database: str) -> None:
         if login.queries is None:
             session.use(database)
-        elif self._protocol.capabilities & FORMAT_CAPABILITIES:
+        elif self._protocol.capabilities & FORMAT_CHANGING_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
             # The source checks the database name later, if a statement is ever forwarded.
             session.database = database
 
-    async def _delay(self, seconds: float) -> None:
+    async def _delay_login(self, seconds: float) -> None:
         """Wait until this login has been delayed by `seconds` in all."""
         before = self._delayed_seconds
         if seconds > before:
@@ -236,44 +236,44 @@ class ClientLogin:
             self._delayed_seconds = seconds
             await trio.sleep(seconds - before)
 
-    def note_attempt(self, *, is_refused: bool) -> None:
+    def record_replica_attempt(self, *, is_refused: bool) -> None:
         # Record only database servers, because a person's mistyped password is no cluster problem.
         if self.is_server:
             host = self._connection.host
             self.server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
 
-    def _count_failure(self, user: str, **more: str) -> float:
+    def _record_failed_login(self, user: str, **more: str) -> float:
         """Count and log a failed login, and return the seconds by which to delay the answer."""
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
-        self.note_attempt(is_refused=True)
+        self.record_replica_attempt(is_refused=True)
         _log.warning("a login was refused", user=user[:64], host=host, **more)
         failed_logins = self.server.failed_logins
         if self._tool_process:
             failed_logins.note_refused_tool(host, user, self._tool_process, now=trio.current_time())
         return failed_logins.failed(host)
 
-    def _is_repetition(self) -> bool:
-        return bool(self._tool_process) and self.server.failed_logins.is_repetition(
+    def _is_repeated_tool_login(self) -> bool:
+        return bool(self._tool_process) and self.server.failed_logins.repeats_refused_login(
             self._connection.host, self.user, self._tool_process, now=trio.current_time()
         )
 
-    async def _refuse_unchecked(self) -> bool:
+    async def _refuse_repeated_login(self) -> bool:
         """Refuse a tool's repeated login without delay, which is safe since no password is
         tested.
         """
         metrics.SERVER_LOGIN_FAILURES.inc()
         error = access_denied(self.user, self._connection.host, using_password=True)
-        await self._wire.farewell(error)
+        await self._wire.send_final_error(error)
         return False
 
-    async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
+    async def _refuse_login(self, refused: LoginRefused, **more: str) -> bool:
         host = self._connection.host
-        await self._delay(self._count_failure(refused.user, **more))
+        await self._delay_login(self._record_failed_login(refused.user, **more))
         error = refused.error or access_denied(
             refused.user, host, using_password=refused.using_password
         )
-        await self._wire.farewell(error)
+        await self._wire.send_final_error(error)
         return False
 
     async def _event(self) -> Event:
@@ -282,11 +282,13 @@ class ClientLogin:
                 # Delay the request for the full password, which already reveals that a guess was
                 # wrong.
                 self._owes_password = True
-                await self._delay(self.server.failed_logins.penalty(self._connection.host))
+                await self._delay_login(
+                    self.server.failed_logins.login_delay_seconds(self._connection.host)
+                )
             await self._wire.send(event.data)
         return event
 
-    def _hand_over(self, login: ServerUser) -> bool:
+    def _move_to_user_channel(self, login: ServerUser) -> bool:
         """Move the connection to the channel that the user is bound to. Return False if that
         fails.
         """
@@ -298,7 +300,7 @@ class ClientLogin:
         if other is None or not other.connections.take(connection):
             return False
         server.connections.remove(connection)
-        server.note_handed_over(connection)
+        server.track_moved_connection(connection)
         self.server = other
         return True
 

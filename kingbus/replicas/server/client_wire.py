@@ -20,23 +20,23 @@ from kingbus.mysql.server import (
     ServerConnection,
     Wait,
 )
-from kingbus.mysql.versions import GREETING_PREFIX, version_of
+from kingbus.mysql.versions import MARIADB_GREETING_PREFIX, parse_server_version
 from kingbus.replicas.connections import Connection
-from kingbus.replicas.server.client_dump import RECEIVE_BYTES
+from kingbus.replicas.server.client_dump import RECEIVE_BUFFER_BYTES
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.streams import Stream
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 VERSION_CHARACTERS_MAX = 60
 """MySQL's limit for the version string."""
 
-ANSWER_SECONDS_MAX = 60.0
+NET_WRITE_TIMEOUT_SECONDS = 60.0
 """The time limit for sending an answer to a client, like MySQL's net_write_timeout. Binlog dumps
 have a longer limit; see `streams`.
 """
 
-FAREWELL_SECONDS_MAX = 1.0
+FINAL_PACKET_SECONDS_MAX = 1.0
 """The time limit for sending the last packet of a connection that is being closed."""
 
 
@@ -61,23 +61,23 @@ class ClientWire:
             rsa_key=server.rsa_key,
             offer_tls=server.ssl_context is not None,
             require_tls=server.require_tls,
-            auth_plugin=greeting_plugin(server.properties.flavor),
+            auth_plugin=default_auth_plugin_for(server.properties.flavor),
             offer_newer_forms=not server.passes_through,
         )
 
     async def send(self, data: bytes) -> None:
-        with trio.move_on_after(ANSWER_SECONDS_MAX) as deadline:
+        with trio.move_on_after(NET_WRITE_TIMEOUT_SECONDS) as deadline:
             self.is_sending = True
             await self.stream.send_all(data)
             self.is_sending = False
         if deadline.cancelled_caught:
             raise ClientGoneError
 
-    async def farewell(self, error: MySQLError) -> None:
+    async def send_final_error(self, error: MySQLError) -> None:
         """Send an error as the last packet of the connection, if the client still reads."""
         if self.is_sending:
             return  # Send nothing, because the error would land inside an unfinished answer.
-        with trio.move_on_after(FAREWELL_SECONDS_MAX, shield=True):
+        with trio.move_on_after(FINAL_PACKET_SECONDS_MAX, shield=True):
             await self.stream.send_all(self.protocol.send_error(error))
 
     async def event(self) -> Event:
@@ -87,14 +87,14 @@ class ClientWire:
         """
         while isinstance(event := self.protocol.next_event(), Wait):
             assert event is NEED_DATA, "an answer is owed"
-            data = await self.stream.receive_some(RECEIVE_BYTES)
+            data = await self.stream.receive_some(RECEIVE_BUFFER_BYTES)
             if not data:
                 raise ClientGoneError
             self.protocol.receive_data(data)
         return event
 
 
-def greeting_plugin(flavor: str) -> str:
+def default_auth_plugin_for(flavor: str) -> str:
     """Return the login plugin for the greeting. MariaDB's clients may lack MySQL's default."""
     return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
 
@@ -103,7 +103,11 @@ def greeting_version(version: str) -> str:
     """Return the version for the greeting, with the prefix that MariaDB 10 adds for old
     replicas.
     """
-    version = plain(version, VERSION_CHARACTERS_MAX)
-    read = version_of(version)
+    version = escape_and_truncate(version, VERSION_CHARACTERS_MAX)
+    read = parse_server_version(version)
     is_prefixed = read.is_mariadb and read.numbers[:1] == (10,)
-    return GREETING_PREFIX + version.removeprefix(GREETING_PREFIX) if is_prefixed else version
+    return (
+        MARIADB_GREETING_PREFIX + version.removeprefix(MARIADB_GREETING_PREFIX)
+        if is_prefixed
+        else version
+    )

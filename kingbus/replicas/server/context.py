@@ -9,7 +9,7 @@ import trio
 from kingbus import metrics
 from kingbus.accounts.users import FailedLogins, Users
 from kingbus.mysql import auth
-from kingbus.replicas.attempts import Attempts
+from kingbus.replicas.attempts import AttachAttempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.proxy.source_access import SourceAccess
@@ -52,7 +52,7 @@ class ServerContext(Protocol):
     users: Users
     revoked: Revocations
     failed_logins: FailedLogins
-    attempts: Attempts
+    attempts: AttachAttempts
     password_limiter: trio.CapacityLimiter
     rsa_key: auth.RsaKey
     ssl_context: ssl.SSLContext | None
@@ -60,9 +60,9 @@ class ServerContext(Protocol):
     require_tls: bool
 
     @property
-    def login_context(self) -> ssl.SSLContext | None: ...
+    def login_tls_context(self) -> ssl.SSLContext | None: ...
 
     # The following methods move a connection to the server of another replication channel.
     @property
     def server_of(self) -> "Callable[[int], ServerContext | None]": ...
-    def note_handed_over(self, connection: Connection) -> None: ...
+    def track_moved_connection(self, connection: Connection) -> None: ...

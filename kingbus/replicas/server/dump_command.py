@@ -1,7 +1,7 @@
 """Builds a dump request from a client's dump command and the user variables that it has set."""
 
 from kingbus.binlog.gtid import ReplicaGtids
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
 from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
@@ -9,18 +9,20 @@ from kingbus.mysql.errors import gtid_mode_not_on, unknown_command
 from kingbus.replicas.dump.request import DumpRequest, decode_gtid_set, parse_position
 from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.sql.queries import Session
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
-def sender_of(
+def build_identity_only_request(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
 ) -> DumpRequest:
-    """Build a request that only identifies the client, for recording a failure of `request_of`."""
+    """Build a request that only identifies the client, for recording a failure of
+    `build_dump_request`.
+    """
     return DumpRequest(
         kind="position",
         non_blocking=_is_non_blocking(command),
         server_id=command.server_id,
-        replica_uuid=plain(session.user_variables.replica_uuid),
+        replica_uuid=escape_and_truncate(session.user_variables.replica_uuid),
         is_server=is_server,
     )
 
@@ -30,7 +32,7 @@ def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
     return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
 
 
-def request_of(
+def build_dump_request(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
 ) -> DumpRequest:
     """Build the request for a dump command. Raises MySQLError if the command cannot be served.
@@ -57,7 +59,7 @@ def request_of(
         kind="position" if gtid_set is None else "gtid",
         # A MariaDB replica that reconnects also sends file and position, which are to be ignored.
         file_name="" if isinstance(gtid_set, Position) else command.file,
-        position=FIRST_POSITION if isinstance(gtid_set, Position) else command.position,
+        position=FIRST_EVENT_POSITION if isinstance(gtid_set, Position) else command.position,
         gtid_set=gtid_set,
         mariadb_capability=variables.mariadb_capability,
         until=until,
@@ -69,12 +71,12 @@ def request_of(
         # Ignore the heartbeat flag for MariaDB, whose clients use the same bit with another
         # meaning.
         heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
-        and not variables.speaks_mariadb
+        and not variables.uses_mariadb_dump_flags
         and not is_mariadb,
         heartbeat_period_s=variables.heartbeat_period_s,
         checksum=variables.checksum,
         server_id=command.server_id,
-        replica_uuid=plain(variables.replica_uuid),
+        replica_uuid=escape_and_truncate(variables.replica_uuid),
         is_server=is_server,
         rising_names=properties.rising_names if isinstance(properties, ServedProperties) else None,
         # If semi-sync is not offered, the request is ignored, as by a source without the plugin.

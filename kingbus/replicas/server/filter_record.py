@@ -10,12 +10,12 @@ import trio
 from kingbus.mysql.errors import MySQLError
 from kingbus.replicas.connections import Connection
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 
-RENEW_SECONDS: Final = 1.0
+FILTER_RECORD_RENEW_SECONDS: Final = 1.0
 
 
-async def record_filter(
+async def record_filtered_replica(
     connection: Connection, request: DumpRequest, nursery: trio.Nursery
 ) -> None:
     """Record a filtered replica before its dump begins, and keep renewing the record.
@@ -25,18 +25,18 @@ async def record_filter(
     login, session = connection.login, connection.session
     if login is None or session is None or not (login.tables and request.is_server):
         return
-    key = identity_of(request.replica_uuid, request.server_id)
+    key = derive_server_identity(request.replica_uuid, request.server_id)
     note = partial(session.properties.administration.note_filtered, key, login.name)
     await note()
-    nursery.start_soon(_renew, note)
+    nursery.start_soon(_renew_filter_record, note)
 
 
-async def _renew(note: Callable[[], Awaitable[None]]) -> None:
+async def _renew_filter_record(note: Callable[[], Awaitable[None]]) -> None:
     """Record again and again that the replica is filtered.
 
     An operator may declare the server reseeded although it still reads with the filter.
     """
     while True:
-        await trio.sleep(RENEW_SECONDS)
+        await trio.sleep(FILTER_RECORD_RENEW_SECONDS)
         with suppress(MySQLError):
             await note()

@@ -17,30 +17,30 @@ from typing import Protocol
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MYSQL, Position, is_key, split_key
-from kingbus.binlog.mariadb_order import state_text
+from kingbus.binlog.mariadb_gtid import MYSQL, Position, is_mariadb_key, split_domain_server_key
+from kingbus.binlog.mariadb_order import format_gtid_binlog_state
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.ended_log import EndedLog, files_until
-from kingbus.relay.gtid_position import position_before
+from kingbus.relay.ended_log import PointInTimeLog, list_files_up_to_end
+from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.nodes.distribution import ReplicaBalancer
-from kingbus.servers.server_info import POSITION
-from kingbus.servers.session_plan import reported_address
+from kingbus.servers.server_info import POSITION_MODE
+from kingbus.servers.session_plan import address_to_report_to_source
 from kingbus.sql.administration import Administration, Note
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.sql.queries import BinlogEventRow
 from kingbus.sql.replica_status import ReceiverRow
 from kingbus.sql.source_list import SourceNode
-from kingbus.state.contents import FIRST_POSITION
-from kingbus.state.identity import identity_of
+from kingbus.state.contents import FIRST_EVENT_POSITION
+from kingbus.state.identity import derive_server_identity
 from kingbus.state.relay_state import RelayState
-from kingbus.state.rising_names import RisingNames
+from kingbus.state.rising_names import MonotonicFileNames
 
-UNKNOWN_VERSION = "8.4.0-kingbus"
+FALLBACK_SERVER_VERSION = "8.4.0-kingbus"
 """The version in the greeting while no source is known. Replicas of all versions accept it."""
 
 
@@ -73,11 +73,11 @@ class ClusterIdentity:
         self._drawn = drawn
 
     @property
-    def _derived_id(self) -> int:
+    def _derived_server_id(self) -> int:
         return derive_server_id(self._drawn() or self._cluster_id)
 
     @property
-    def _derived_uuid(self) -> str:
+    def _derived_server_uuid(self) -> str:
         return derive_server_uuid(self._drawn() or self._cluster_id)
 
     @property
@@ -92,26 +92,26 @@ class ClusterIdentity:
 
     def reported(self, source: str) -> tuple[str, int]:
         """Return the host and port that the relay registers with this source; see
-        `reported_address`.
+        `address_to_report_to_source`.
         """
-        return reported_address(
+        return address_to_report_to_source(
             self._state().servers, 0, hostname=socket.gethostname(), source=source
         )
 
     @property
     def group_name(self) -> str:
         """The name of the group of nodes for MySQL's managed source list; it never changes."""
-        return self._derived_uuid
+        return self._derived_server_uuid
 
     def server_id_of(self, config: SourceConfig | None) -> int:
         """Return the cluster's server id under `config`, which need not be the current
         configuration.
         """
-        return (config.server_id if config is not None else 0) or self._derived_id
+        return (config.server_id if config is not None else 0) or self._derived_server_id
 
     def server_uuid_of(self, config: SourceConfig | None) -> str:
         """Return the cluster's server uuid under `config`, which need not be the current one."""
-        return (config.server_uuid if config is not None else "") or self._derived_uuid
+        return (config.server_uuid if config is not None else "") or self._derived_server_uuid
 
 
 class ReceiverStatus(Protocol):
@@ -147,7 +147,7 @@ class ArchivedFiles(Protocol):
         ...
 
 
-def _error_number(status: ReceiverStatus) -> int:
+def _receiver_error_number(status: ReceiverStatus) -> int:
     """Return the error number for SHOW REPLICA STATUS: 2003 while retrying, 13117 once stopped."""
     if not status.error:
         return 0
@@ -205,7 +205,7 @@ class ServedProperties(ClusterIdentity):
         self.before: ArchivedFiles | None = None
         """The files that are served from the archive; None if there is no archive."""
         self.hostname = hostname
-        self.rising_names: Callable[[], RisingNames] | None = None
+        self.rising_names: Callable[[], MonotonicFileNames] | None = None
         """A function that provides renumbered file names, whose numbers keep increasing across
         changes of the source. It is set for connectors, which see these names instead of the normal
         ones.
@@ -224,10 +224,10 @@ class ServedProperties(ClusterIdentity):
         state = self._state()
         return state.rising_names.at_source(state.epoch, name)
 
-    def _name_of(self, file: FileRow) -> str:
+    def _file_name_for_client(self, file: FileRow) -> str:
         return file.served_name if self.rising_names is None else self.rising_names().of(file)
 
-    def _own_address(self) -> Address | None:
+    def _listener_address(self) -> Address | None:
         own, advertised = self._listening(), self._advertised()
         if own is None or advertised is None:
             return own
@@ -236,7 +236,7 @@ class ServedProperties(ClusterIdentity):
     @property
     def reached_at(self) -> tuple[str, int]:
         """Host and port of this node's listener, by which failover tools name it."""
-        own = self._own_address()
+        own = self._listener_address()
         if own is None:
             return self.hostname, 0
         return self.hostname if own.is_wildcard else own.host, own.port
@@ -245,15 +245,15 @@ class ServedProperties(ClusterIdentity):
         """Return the host and port to register with this source, preferring this node's
         listener.
         """
-        own, servers = self._own_address(), dict(self._state().servers)
+        own, servers = self._listener_address(), dict(self._state().servers)
         if own is not None:
             # Store this node's listener under the key 0, which is not the id of any cluster member.
             servers[0] = ServerConfig(started=True, address=str(own))
-        return reported_address(servers, 0, hostname=self.hostname, source=source)
+        return address_to_report_to_source(servers, 0, hostname=self.hostname, source=source)
 
-    def node_for(self, replica: str) -> str:
+    def preferred_node_for_replica(self, replica: str) -> str:
         """Return the name of the node to which a replica should move, or "" if it may stay."""
-        return self._spreading.node_for(replica, self.source_nodes())
+        return self._spreading.preferred_node_for_replica(replica, self.source_nodes())
 
     @property
     def channels(self) -> Mapping[str, "ServedProperties"]:
@@ -265,23 +265,23 @@ class ServedProperties(ClusterIdentity):
         """The version in the greeting, on which replicas' behaviour depends."""
         source = self._state().source
         own = source.source_version if source is not None else ""
-        return self._version or own or UNKNOWN_VERSION
+        return self._version or own or FALLBACK_SERVER_VERSION
 
     @property
     def gtid_mode(self) -> str:
         """ON if the relay uses GTIDs, otherwise the source's value, which replicas must match."""
         source, config = self._state().source, self._state().source_config
         if source is None:
-            return "OFF" if config is not None and config.mode == POSITION else "ON"
-        if source.mode != POSITION:
+            return "OFF" if config is not None and config.mode == POSITION_MODE else "ON"
+        if source.mode != POSITION_MODE:
             return "ON"
         # Never report ON here, because ON would promise dumps by GTID set. Each step of the source
         # towards ON starts a new file, whose transactions reveal the mode before the source is
         # queried again.
-        has_gtids = source.gtid_mode == "ON" or self._has_gtids()
+        has_gtids = source.gtid_mode == "ON" or self._newest_file_has_gtids()
         return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
 
-    def _has_gtids(self) -> bool:
+    def _newest_file_has_gtids(self) -> bool:
         """Return whether the newest file has transactions with GTIDs."""
         state = self._state()
         if not state.files:
@@ -320,37 +320,42 @@ class ServedProperties(ClusterIdentity):
 
     def gtid_binlog_state(self) -> str:
         """Return the GTID of the last visible transaction of each server in each MariaDB domain."""
-        return state_text(self._state().executed, self._state().mariadb_position)
+        return format_gtid_binlog_state(self._state().executed, self._state().mariadb_position)
 
     def primary_ids(self) -> list[int]:
         """Return the ids of the MariaDB servers that have been a source or have written a
         transaction.
         """
         state = self._state()
-        found = {split_key(key)[1] for key in state.executed.uuids() if is_key(key)}
+        found = {
+            split_domain_server_key(key)[1] for key in state.executed.uuids() if is_mariadb_key(key)
+        }
         ids = (each.rpartition("-")[2] for each in state.source_uuids)
         named = {int(each) for each in ids if each.isdecimal()}
         return sorted(
-            found | {each for each in named if identity_of("", each) in state.source_uuids}
+            found
+            | {each for each in named if derive_server_identity("", each) in state.source_uuids}
         )
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         """Return MariaDB's GTID position at a file position, or None if no event begins there."""
         state = self._state()
-        row = state.file_named(file) if file else next(iter(state.files), None)
+        row = state.find_file_by_name(file) if file else next(iter(state.files), None)
         if row is None or position > row.end_position:
             return None
         try:
-            found = await position_before(self._relay, row, max(position, FIRST_POSITION))
+            found = await find_gtid_position_before(
+                self._relay, row, max(position, FIRST_EVENT_POSITION)
+            )
         except PurgedWhileReadingError:
             return None
         return None if found is None else str(found)
 
     def gtid_purged(self) -> str:
         """Return, on one line, the GTIDs that a replica needs but that can no longer be served."""
-        return str(self._purged())
+        return str(self._purged_gtid_set())
 
-    def _purged(self) -> GtidSet:
+    def _purged_gtid_set(self) -> GtidSet:
         state = self._state()
         purged = self.before.purged() if self.before is not None else state.purged
         return purged.subtract(given_up) if (given_up := state.given_up) else purged
@@ -363,20 +368,27 @@ class ServedProperties(ClusterIdentity):
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         """Return the file names as clients see them, with their visible sizes, oldest first."""
         before = self.before.files() if self.before is not None else ()
-        return [(self._name_of(row), row.end_position) for row in (*before, *self._state().files)]
+        return [
+            (self._file_name_for_client(row), row.end_position)
+            for row in (*before, *self._state().files)
+        ]
 
     def visible_position(self) -> tuple[str, int] | None:
         """Return the file and position at which the last complete, committed transaction ends, or
         None if there is no file.
         """
         state = self._state()
-        return (self._name_of(state.files[-1]), state.visible.position) if state.files else None
+        return (
+            (self._file_name_for_client(state.files[-1]), state.visible.position)
+            if state.files
+            else None
+        )
 
     def bytes_until_purge(self, file: str) -> int | None:
         """Return how many bytes can be written before this file is purged; None if it is not
         stored.
         """
-        row = self._state().file_named(file)
+        row = self._state().find_file_by_name(file)
         return None if row is None else self._until_purge(row.first_index)
 
     async def receiver(self) -> ReceiverRow | None:
@@ -397,10 +409,10 @@ class ServedProperties(ClusterIdentity):
             source_id=source.source_id if source is not None else 0,
             source_uuid=source.source_uuid if source is not None else "",
             executed=str(state.executed),
-            auto_position=config.mode != POSITION,
+            auto_position=config.mode != POSITION_MODE,
             seconds_behind=status.seconds_behind_source,
             error=status.error,
-            error_code=_error_number(status),
+            error_code=_receiver_error_number(status),
             tls_mode=config.tls.mode,
             tls_ca=config.tls.ca,
             tls_cert=config.tls.cert,
@@ -423,17 +435,16 @@ class ServedProperties(ClusterIdentity):
         events = await read_binlog_events(self._relay, file, position, offset, limit)
         if not events or self.rising_names is None:
             return events
-        row = self._state().file_named(events[0].file)
+        row = self._state().find_file_by_name(events[0].file)
         return None if row is None else [self._with_rising_name(event, row) for event in events]
 
     def _with_rising_name(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
         state, info = self._state(), event.info
         if event.event_type == "Rotate" and info:
             name, _, position = info.rpartition(";")
-            info = (
-                f"{state.rising_names.after(file, state.served_name_after(file, name))};{position}"
-            )
-        return replace(event, file=self._name_of(file), info=info)
+            next_name = state.get_next_served_file_name(file, name)
+            info = f"{state.rising_names.after(file, next_name)};{position}"
+        return replace(event, file=self._file_name_for_client(file), info=info)
 
 
 class _PropertiesAsOf(ServedProperties):
@@ -460,21 +471,21 @@ class _PropertiesAsOf(ServedProperties):
         return str(Position.of(self._end.executed))
 
     def gtid_binlog_state(self) -> str:
-        return state_text(self._end.executed, Position.of(self._end.executed))
+        return format_gtid_binlog_state(self._end.executed, Position.of(self._end.executed))
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
-        row = self._state().file_named(file) if file else None
+        row = self._state().find_file_by_name(file) if file else None
         end = self._end.ordinal, self._end.position
         if row is not None and (row.ordinal, position) > end:
             return None
         return await super().binlog_gtid_pos(file, position)
 
     def gtid_purged(self) -> str:
-        return str(self._purged().intersect(self._end.executed))
+        return str(self._purged_gtid_set().intersect(self._end.executed))
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         before = self.before.files() if self.before is not None else ()
-        files = files_until((*before, *self._state().files), self._end)
+        files = list_files_up_to_end((*before, *self._state().files), self._end)
         return [(row.served_name, row.end_position) for row in files]
 
     def visible_position(self) -> tuple[str, int] | None:
@@ -487,5 +498,5 @@ class _PropertiesAsOf(ServedProperties):
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Sequence[BinlogEventRow] | None:
-        log = EndedLog(self._relay, self._end)
+        log = PointInTimeLog(self._relay, self._end)
         return await read_binlog_events(log, file, position, offset, limit)

@@ -22,7 +22,7 @@ def check_login(connection: Connection, server: ServerContext) -> None:
     session, login = connection.session, connection.login
     assert session is not None
     assert login is not None
-    user = _user_now(connection, login, server)
+    user = _current_user_account(connection, login, server)
     has_password = user is not None and (session.changed_password or user.has_password_of(login))
     if user is None or not has_password:
         raise access_denied(session.user, session.host, using_password=True)
@@ -35,10 +35,10 @@ def check_login(connection: Connection, server: ServerContext) -> None:
     session.rights, session.bound_to = user.rights, user.channel
 
 
-def refusal_of_dump(connection: Connection, server: ServerContext) -> MySQLError | None:
+def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> MySQLError | None:
     """Return the error that ends a dump whose user may no longer read this channel, or None."""
     assert connection.login is not None
-    user = _user_now(connection, connection.login, server)
+    user = _current_user_account(connection, connection.login, server)
     if user is None:
         return access_denied(connection.user, connection.host, using_password=True)
     if REPLICATION not in user.rights:
@@ -50,7 +50,7 @@ def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
     return internal_error(f"{option} of user {user.name} has changed; connect again")
 
 
-def _user_now(
+def _current_user_account(
     connection: Connection, login: ServerUser, server: ServerContext
 ) -> ServerUser | None:
     """Return the user's current account, or None if the connection may no longer use it."""

@@ -11,8 +11,8 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, pieces
-from kingbus.replicas.wire.streams import Stream, direct
+from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, split_into_frames
+from kingbus.replicas.wire.streams import Stream, as_nonblocking_sender
 
 INLINE_COMPRESS_BYTES: Final = 16 << 10
 """Data up to this size is compressed on the event loop. That takes about 0.03 ms, less than the
@@ -38,13 +38,13 @@ class CompressedStream:
 
     def __init__(self, stream: Stream, codec: Codec) -> None:
         self._stream = stream
-        self._direct = direct(stream)
+        self._direct = as_nonblocking_sender(stream)
         self._for_thread: BytesLike = b""
         self._codec = codec
         self._reader = FrameReader(codec)
         self._sequence = 0
 
-    def answer_follows(self) -> None:
+    def continue_frame_numbering(self) -> None:
         """Continue the numbering of the received frames, because an answer is sent next."""
         self._sequence = self._reader.next_sequence
 
@@ -74,7 +74,7 @@ class CompressedStream:
 
     async def send_all(self, data: BytesLike) -> None:
         """Send complete frames, so that the client can read them without waiting for more."""
-        for piece in pieces(data):
+        for piece in split_into_frames(data):
             if len(piece) <= INLINE_COMPRESS_BYTES:
                 frame = encode_frame(self._codec, piece, self._sequence)
             else:

@@ -20,12 +20,12 @@ from kingbus.replicas.wire.streams import (
     socket_of,
 )
 
-TLS_BYTES: Final = 512 << 10
+ENCRYPT_CHUNK_BYTES: Final = 512 << 10
 """The most bytes that are encrypted at once. This covers every send of a dump except the largest
 packets, of which each connection would otherwise hold two copies, one of them until it is closed.
 """
 
-RECEIVED_BYTES: Final = 16 << 10
+DECRYPT_CHUNK_BYTES: Final = 16 << 10
 """The most bytes that are decrypted at once: one whole TLS record."""
 
 
@@ -46,7 +46,7 @@ class SecureStream:
         self._came.write(unread)
         self.tls = context.wrap_bio(self._came, self._leaves, server_side=True)
 
-    async def shake_hands(self) -> None:
+    async def do_tls_handshake(self) -> None:
         """Perform the TLS handshake.
 
         Raises trio.BrokenResourceError, after OpenSSL's alert has told a client why.
@@ -69,7 +69,7 @@ class SecureStream:
         # because not every client reads before it has asked for something.
 
     async def _take(self) -> None:
-        data = await self._stream.receive_some(RECEIVED_BYTES)
+        data = await self._stream.receive_some(DECRYPT_CHUNK_BYTES)
         if data:
             self._came.write(data)
         else:
@@ -102,8 +102,8 @@ class SecureStream:
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send all of `data`. After a cancellation nothing more can be sent."""
         view = memoryview(data)
-        for start in range(0, len(view), TLS_BYTES):
-            self._encrypt(view[start : start + TLS_BYTES])
+        for start in range(0, len(view), ENCRYPT_CHUNK_BYTES):
+            self._encrypt(view[start : start + ENCRYPT_CHUNK_BYTES])
             await self.send_rest()
 
     def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
@@ -121,7 +121,7 @@ class SecureStream:
         await trio.lowlevel.checkpoint()
         while True:
             try:
-                return self.tls.read(max_bytes or RECEIVED_BYTES)
+                return self.tls.read(max_bytes or DECRYPT_CHUNK_BYTES)
             except ssl.SSLWantReadError:
                 await self._take()
             except ssl.SSLEOFError:
@@ -143,7 +143,7 @@ async def accept_tls(
     `SSLSocket.getpeercert` returns it. Raises trio.BrokenResourceError if the handshake fails.
     """
     secure = SecureStream(stream, context, unread=unread)
-    await secure.shake_hands()
+    await secure.do_tls_handshake()
     cipher = secure.tls.cipher()
     negotiated = secure.tls.version() or "", cipher[0] if cipher else "", secure.tls.getpeercert()
     return secure, negotiated

@@ -16,7 +16,7 @@ import trio
 from kingbus.errors import KingbusError
 from kingbus.relay.served_rows import PacketFile
 from kingbus.storage.errors import StorageError
-from kingbus.syscalls import read_cached
+from kingbus.syscalls import read_from_page_cache
 
 SEND_SECONDS_MAX = 600.0
 """The time limit for sending a buffer of up to 16 MiB. A replica that needs longer either hangs or
@@ -33,15 +33,15 @@ YIELD_AFTER_BYTES = 1 << 20
 from memory.
 """
 
-AT_ONCE_BYTES_MAX = 64 << 10
+NONBLOCKING_SEND_BYTES_MAX = 64 << 10
 """The largest buffer that `SendingSink.send` sends without letting other tasks run."""
 
-PIECE_BYTES = 384 << 10
+FILE_READ_CHUNK_BYTES = 384 << 10
 """How many bytes are read from a file and encrypted at once. This much stays in the processor's
 cache.
 """
 
-SAMPLE_BYTES = 64 << 10
+PAGE_CACHE_PROBE_SPACING = 64 << 10
 """One byte in each piece of this size is read to see whether a part of a file is in the page cache.
 The kernel caches larger pieces; if it did not, the event loop would wait for the disk once."""
 
@@ -120,7 +120,7 @@ class _PlainStream:
         await self._stream.send_all(rest)
 
 
-def direct(stream: Stream) -> SendsAtOnce:
+def as_nonblocking_sender(stream: Stream) -> SendsAtOnce:
     """Return the stream as a `SendsAtOnce`, wrapping it if it is not one."""
     return stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
 
@@ -129,11 +129,13 @@ class FileNotSendableError(KingbusError):
     """The system cannot send this file to a socket, as on some network file systems."""
 
 
-_NO_SENDFILE = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.ESPIPE})
+_SENDFILE_UNSUPPORTED_ERRNOS = frozenset(
+    {errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.ESPIPE}
+)
 """The errors of `sendfile` for files or sockets that it does not support."""
 
 
-class InThread(Protocol):
+class ThreadRunner(Protocol):
     """Runs a blocking call in a thread, and waits for its end in any case."""
 
     async def __call__(self, function: Callable[[], bool]) -> bool: ...
@@ -148,7 +150,7 @@ class SendingSink:
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
-        self._direct = direct(stream)
+        self._direct = as_nonblocking_sender(stream)
         self._sending: trio.CancelScope | None = None
         self._seconds_max = SEND_SECONDS_MAX
         # This counts the bytes sent since other tasks last had a chance to run.
@@ -162,7 +164,7 @@ class SendingSink:
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None:
         """Send a buffer. Raises trio.BrokenResourceError when the client is gone or too slow."""
-        if len(buffers) > AT_ONCE_BYTES_MAX:
+        if len(buffers) > NONBLOCKING_SEND_BYTES_MAX:
             await self._send_shielded(partial(self._stream.send_all, buffers))
         elif not self.send_at_once(buffers):
             await self.send_rest()
@@ -198,7 +200,7 @@ class SendingSink:
         """Whether `send_file` is possible: over a socket, with or without TLS."""
         return self._direct.takes_files
 
-    async def send_file(self, packets: PacketFile, in_thread: InThread) -> None:
+    async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None:
         """Send packets from a file. Call this only if `takes_files` is true.
 
         Besides the errors of `send`, this raises a KingbusError if the file cannot be opened.
@@ -261,7 +263,7 @@ class _FileSender:
             opened = self._packets.opened(may_block=may_block)
             self._file, self._offset = self._stack.enter_context(opened)
 
-    def _note_sent(self, count: int) -> None:
+    def _record_bytes_sent(self, count: int) -> None:
         if not count:
             raise StorageError("a segment ends where packets should be")
         self.has_begun = True
@@ -278,15 +280,15 @@ class _BufferedFileSender(_FileSender):
     def __init__(self, packets: PacketFile, stream: Stream) -> None:
         super().__init__(packets)
         self._stream = stream
-        self._piece = memoryview(bytearray(min(packets.length, PIECE_BYTES)))
+        self._piece = memoryview(bytearray(min(packets.length, FILE_READ_CHUNK_BYTES)))
         self._count = 0
 
-    async def run(self, in_thread: InThread) -> None:
+    async def run(self, in_thread: ThreadRunner) -> None:
         """Read and send all the packets, piece by piece."""
         while self._left:
             if not self._read(may_block=False):
                 await in_thread(partial(self._read, may_block=True))
-            self._note_sent(self._count)
+            self._record_bytes_sent(self._count)
             await self._stream.send_all(self._piece[: self._count])
 
     def _read(self, *, may_block: bool) -> bool:
@@ -297,7 +299,7 @@ class _BufferedFileSender(_FileSender):
             if may_block:
                 self._count = os.preadv(self._file, [room], self._offset)
             else:
-                self._count = read_cached(self._file, room, self._offset)
+                self._count = read_from_page_cache(self._file, room, self._offset)
         except OSError as error:
             if may_block:
                 raise StorageError(f"cannot read packets of a segment: {error}") from error
@@ -319,10 +321,10 @@ class _SendfileSender(_FileSender):
         super().__init__(packets)
         self._connection = connection
 
-    async def run(self, in_thread: InThread) -> None:
+    async def run(self, in_thread: ThreadRunner) -> None:
         """Send all the packets, waiting whenever the socket is full."""
         while True:
-            if self._is_in_memory():
+            if self._is_in_page_cache():
                 is_full = self._send(min(self._left, YIELD_AFTER_BYTES))
                 await trio.lowlevel.checkpoint()
             else:
@@ -332,13 +334,13 @@ class _SendfileSender(_FileSender):
             if is_full:
                 await trio.lowlevel.wait_writable(self._connection)
 
-    def _is_in_memory(self) -> bool:
+    def _is_in_page_cache(self) -> bool:
         """Return whether the next part of the file is in the page cache, judging by samples."""
         try:
             self._open(may_block=False)
             end = self._offset + min(self._left, YIELD_AFTER_BYTES)
-            for at in (*range(self._offset, end, SAMPLE_BYTES), end - 1):
-                read_cached(self._file, _SAMPLE, at)
+            for at in (*range(self._offset, end, PAGE_CACHE_PROBE_SPACING), end - 1):
+                read_from_page_cache(self._file, _PAGE_CACHE_PROBE_BUFFER, at)
         except OSError:
             # Use a thread, also if the check is unsupported. The thread reports any real error.
             return False
@@ -357,12 +359,12 @@ class _SendfileSender(_FileSender):
         try:
             while size:
                 sent = os.sendfile(self._connection.fileno(), self._file, self._offset, size)
-                self._note_sent(sent)
+                self._record_bytes_sent(sent)
                 size -= sent
         except BlockingIOError:
             return True
         except OSError as error:
-            if error.errno in _NO_SENDFILE and not self.has_begun:
+            if error.errno in _SENDFILE_UNSUPPORTED_ERRNOS and not self.has_begun:
                 raise FileNotSendableError(
                     f"the system does not send this file to a socket: {error}"
                 ) from error
@@ -372,5 +374,5 @@ class _SendfileSender(_FileSender):
         return False
 
 
-_SAMPLE = bytearray(1)
+_PAGE_CACHE_PROBE_BUFFER = bytearray(1)
 """The buffer for the one-byte reads that test the page cache. Its content is never used."""

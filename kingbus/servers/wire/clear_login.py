@@ -11,12 +11,12 @@ from typing import Final
 from kingbus.servers.errors import SourceRefusedError
 from kingbus.servers.wire.parsec import PLUGIN as PARSEC
 
-SEND_PASSWORD: Final = "--send-password"
-VERIFYING: Final = frozenset({"verify-ca", "verify-identity"})
+SEND_PASSWORD_OPTION: Final = "--send-password"
+VERIFYING_TLS_MODES: Final = frozenset({"verify-ca", "verify-identity"})
 """The modes of TLS in which there is no connection without a verified certificate."""
 
 
-class Demand(Enum):
+class PasswordDemand(Enum):
     """How much of the password a server asks for during the login."""
 
     PROOF = auto()
@@ -29,15 +29,15 @@ class Demand(Enum):
     """The server asks for the unencrypted password, even without TLS, as PAM and LDAP need it."""
 
 
-_DEMANDS: Final = {
+_PASSWORD_DEMAND_BY_PLUGIN: Final = {
     # caching_sha2_password asks only for a proof at first. A later request for full authentication
     # is checked separately.
-    "caching_sha2_password": Demand.PROOF,
-    "mysql_native_password": Demand.PROOF,
-    "client_ed25519": Demand.PROOF,
-    PARSEC: Demand.PROOF,
-    "mysql_clear_password": Demand.CLEAR_TEXT,
-    "dialog": Demand.CLEAR_TEXT,
+    "caching_sha2_password": PasswordDemand.PROOF,
+    "mysql_native_password": PasswordDemand.PROOF,
+    "client_ed25519": PasswordDemand.PROOF,
+    PARSEC: PasswordDemand.PROOF,
+    "mysql_clear_password": PasswordDemand.CLEAR_TEXT,
+    "dialog": PasswordDemand.CLEAR_TEXT,
 }
 
 
@@ -45,28 +45,31 @@ class PasswordWithheldError(SourceRefusedError):
     """The server asks for the password itself, and no operator has said that it may have it."""
 
 
-def demand_of(plugin: str) -> Demand:
+def password_demand_of_plugin(plugin: str) -> PasswordDemand:
     """Return what this authentication plugin asks for first. An unknown plugin may ask for the
     password.
     """
-    return _DEMANDS.get(plugin, Demand.PASSWORD)
+    return _PASSWORD_DEMAND_BY_PLUGIN.get(plugin, PasswordDemand.PASSWORD)
 
 
-def check_demand(demand: Demand, *, is_trusted: bool, tls_mode: str, is_encrypted: bool) -> None:
+def check_password_may_be_sent(
+    demand: PasswordDemand, *, is_trusted: bool, tls_mode: str, is_encrypted: bool
+) -> None:
     """Raise SourceRefusedError unless the server may have the password in the form that it asks
     for.
 
     `is_trusted` means that the server is a stored source, or that an operator has allowed it to
     have the password.
     """
-    if demand is Demand.PROOF or tls_mode in VERIFYING:
+    if demand is PasswordDemand.PROOF or tls_mode in VERIFYING_TLS_MODES:
         return
     if not is_trusted:
         raise PasswordWithheldError(
             "the server asks for the password itself, and its certificate is not verified",
-            hint=f"If you know whose address it is, repeat the command with {SEND_PASSWORD}.",
+            hint="If you know whose address it is, repeat the "
+            f"command with {SEND_PASSWORD_OPTION}.",
         )
-    if demand is Demand.CLEAR_TEXT and not is_encrypted and tls_mode != "disabled":
+    if demand is PasswordDemand.CLEAR_TEXT and not is_encrypted and tls_mode != "disabled":
         raise SourceRefusedError(
             "the server asks for the password in clear text, and the connection is not encrypted",
             hint="Enable TLS there. With `mode: disabled` of the TLS to a source, the password"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.binlog.resume import ResumePoint
 from kingbus.mysql.commands import (
@@ -17,14 +17,14 @@ from kingbus.mysql.commands import (
     RegisterReplica,
     encode_dump,
     encode_dump_gtid,
-    encode_register,
+    encode_register_replica,
 )
 from kingbus.mysql.constants import DumpFlag
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
 # This is the largest position that COM_BINLOG_DUMP can carry, because its field has 32 bits.
 _POSITION_MAX: Final = 0xFFFF_FFFF
-HOST_BYTES_MAX: Final = 60
+REPORT_HOST_BYTES_MAX: Final = 60
 """The longest host name that a server accepts from a replica in COM_REGISTER_SLAVE."""
 
 
@@ -33,10 +33,12 @@ def by_gtid(point: ResumePoint) -> ResumePoint:
 
     This is for a source that no longer has the binlog file under the name that the relay knows.
     """
-    return replace(point, by_position=False, last_transaction=None, dump_position=FIRST_POSITION)
+    return replace(
+        point, by_position=False, last_transaction=None, dump_position=FIRST_EVENT_POSITION
+    )
 
 
-def for_head(point: ResumePoint) -> ResumePoint:
+def resume_point_for_file_start(point: ResumePoint) -> ResumePoint:
     """Adapt the point at which the relay resumes replication, for a short dump that fetches only
     the header events of a binlog file.
 
@@ -46,9 +48,9 @@ def for_head(point: ResumePoint) -> ResumePoint:
     return replace(by_gtid(point), file_name="")
 
 
-def head_command(file_name: str, *, server_id: int) -> tuple[int, bytes]:
+def dump_from_file_start_command(file_name: str, *, server_id: int) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP for a file from its beginning, which MariaDB supports too."""
-    return by_position(file_name, FIRST_POSITION, server_id=server_id)
+    return by_position(file_name, FIRST_EVENT_POSITION, server_id=server_id)
 
 
 def by_position(
@@ -60,15 +62,15 @@ def by_position(
 ) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP that starts at this file and position."""
     command = BinlogDump(file=file_name, position=position, flags=flags, server_id=server_id)
-    return _split(encode_dump(command))
+    return _split_command_byte_and_body(encode_dump(command))
 
 
-def by_set(
+def dump_by_gtid_set_command(
     gtids: GtidSet,
     *,
     server_id: int,
     file_name: str = "",
-    position: int = FIRST_POSITION,
+    position: int = FIRST_EVENT_POSITION,
     flags: DumpFlag = DumpFlag.USE_HEARTBEAT_EVENT_V2,
 ) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP_GTID for all transactions that are not in the set."""
@@ -79,14 +81,16 @@ def by_set(
         server_id=server_id,
         gtid_set=gtids.encode(),
     )
-    return _split(encode_dump_gtid(command))
+    return _split_command_byte_and_body(encode_dump_gtid(command))
 
 
-def _split(payload: bytes) -> tuple[int, bytes]:
+def _split_command_byte_and_body(payload: bytes) -> tuple[int, bytes]:
     return payload[0], payload[1:]
 
 
-def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePoint:
+def clamp_resume_point_to_4gib(
+    point: ResumePoint, version: str, flavor: str = MYSQL
+) -> ResumePoint:
     """Return the resume point, moved to the beginning of its file if this source cannot start past
     4 GiB.
 
@@ -96,24 +100,24 @@ def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePo
     beginning, and known events are dropped on arrival. A file grows past 4 GiB only through a
     transaction of that size.
     """
-    is_old = flavor == MARIADB or version_of(version).is_mysql_before(5, 7)
+    is_old = flavor == MARIADB or parse_server_version(version).is_mysql_before(5, 7)
     if (
         (is_old or not point.gtid_mode)
         and point.by_position
         and point.dump_position > _POSITION_MAX
     ):
-        return replace(point, dump_position=FIRST_POSITION)
+        return replace(point, dump_position=FIRST_EVENT_POSITION)
     return point
 
 
-def mariadb_position(point: ResumePoint) -> str | None:
+def mariadb_start_gtid_position(point: ResumePoint) -> str | None:
     """Return the GTID position to set on MariaDB before a dump by GTID, or None for a dump by
     position.
     """
     return None if point.by_position else str(point.last_gtids)
 
 
-def dump_command(
+def build_dump_command(
     point: ResumePoint, *, server_id: int, flavor: str = MYSQL, first_file: str | None = None
 ) -> tuple[int, bytes]:
     """Build the binlog dump command that continues where the relay's binary log ends (`point`).
@@ -127,15 +131,15 @@ def dump_command(
     ANNOTATE_ROWS.
     """
     if flavor == MARIADB and not point.by_position:
-        return head_command("", server_id=server_id)
+        return dump_from_file_start_command("", server_id=server_id)
     if point.by_position and point.dump_position <= _POSITION_MAX:
         return by_position(point.file_name, point.dump_position, server_id=server_id)
     if first_file is not None and not point.by_position:
-        return head_command(first_file, server_id=server_id)
+        return dump_from_file_start_command(first_file, server_id=server_id)
     assert point.gtid_mode, "see `reachable`"
     if not point.by_position:
-        return by_set(point.executed, server_id=server_id)
-    return by_set(
+        return dump_by_gtid_set_command(point.executed, server_id=server_id)
+    return dump_by_gtid_set_command(
         GtidSet(),
         server_id=server_id,
         file_name=point.file_name,
@@ -143,8 +147,8 @@ def dump_command(
     )
 
 
-def register_command(*, server_id: int, host: str, port: int) -> bytes:
+def build_register_replica_body(*, server_id: int, host: str, port: int) -> bytes:
     """Build the body of COM_REGISTER_SLAVE. User and password stay empty, as with real replicas."""
-    name = host.encode()[:HOST_BYTES_MAX].decode(errors="ignore")
+    name = host.encode()[:REPORT_HOST_BYTES_MAX].decode(errors="ignore")
     command = RegisterReplica(server_id=server_id, host=name, port=port & 0xFFFF, source_id=0)
-    return encode_register(command)[1:]
+    return encode_register_replica(command)[1:]

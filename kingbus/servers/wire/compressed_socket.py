@@ -8,9 +8,9 @@ number, which starts at 0 with each command.
 import socket
 from typing import Final
 
-from kingbus.mysql.compression import Codec, FrameReader, encode_frame, pieces
+from kingbus.mysql.compression import Codec, FrameReader, encode_frame, split_into_frames
 
-READ_BYTES: Final = 256 << 10
+SOCKET_READ_BYTES: Final = 256 << 10
 """How many bytes are read from the socket at once. A source's frames can be as large as its
 events.
 """
@@ -29,7 +29,7 @@ class CompressedSocket:
         # dump. Lost data would fail to decompress anyway.
         self._reader = FrameReader(codec, checks_numbers=False)
         self._left = memoryview(b"")
-        self._room = bytearray(READ_BYTES)
+        self._room = bytearray(SOCKET_READ_BYTES)
         self._sequence = 0
 
     @property
@@ -41,7 +41,7 @@ class CompressedSocket:
         """Send one or more packets of one command."""
         if data[3] == 0:
             self._sequence = 0
-        for piece in pieces(data):
+        for piece in split_into_frames(data):
             self._socket.sendall(encode_frame(self._codec, piece, self._sequence))
             self._sequence = (self._sequence + 1) & 0xFF
 

@@ -18,20 +18,25 @@ from pymysql.constants import CLIENT
 
 from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
 from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.servers.wire.clear_login import VERIFYING, Demand, check_demand, demand_of
+from kingbus.servers.wire.clear_login import (
+    VERIFYING_TLS_MODES,
+    PasswordDemand,
+    check_password_may_be_sent,
+    password_demand_of_plugin,
+)
 from kingbus.servers.wire.compressed_socket import CompressedSocket
 from kingbus.servers.wire.parsec import PLUGIN, ParsecLogin
 
 CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
-_FULL_AUTHENTICATION: Final = b"\x01\x04"
+_FULL_AUTH_REQUEST_PACKET: Final = b"\x01\x04"
 """The packet with which `caching_sha2_password` asks for the password of a user that is not in its
 cache.
 """
-_CHARSET_AT: Final = 8
-_UTF8MB4_GENERAL: Final = 45
+_HANDSHAKE_CHARSET_OFFSET: Final = 8
+_UTF8MB4_GENERAL_CI_ID: Final = 45
 
 
 class Parts(Protocol):
@@ -70,17 +75,17 @@ class LoginProgress:
         """Record in this object the progress of the login that the current task makes inside the
         context.
         """
-        token = _progress.set(self)
+        token = _login_progress_context.set(self)
         try:
             yield
         finally:
-            _progress.reset(token)
+            _login_progress_context.reset(token)
 
 
-_progress: ContextVar[LoginProgress] = ContextVar("login progress")
+_login_progress_context: ContextVar[LoginProgress] = ContextVar("login progress")
 
 
-class GuardedConnection(Connection):
+class PasswordGuardConnection(Connection):
     """A PyMySQL connection that checks at each step of the login whether the server may be sent the
     password itself; see `clear_login`.
 
@@ -97,9 +102,9 @@ class GuardedConnection(Connection):
         self._is_logging_in = False
         super().__init__(auth_plugin_map={PLUGIN: ParsecLogin}, **options)
 
-    def _check(self, demand: Demand) -> None:
+    def _check(self, demand: PasswordDemand) -> None:
         if self.password:
-            check_demand(
+            check_password_may_be_sent(
                 demand,
                 is_trusted=self._is_trusted,
                 tls_mode=self._tls_mode,
@@ -107,7 +112,7 @@ class GuardedConnection(Connection):
             )
 
     def _get_server_information(self) -> None:
-        progress = _progress.get(LoginProgress())
+        progress = _login_progress_context.get(LoginProgress())
         progress.is_connected = True
         super()._get_server_information()  # type: ignore[misc]
         progress.is_greeted = True
@@ -116,7 +121,7 @@ class GuardedConnection(Connection):
         # Check before the handshake response if the plugin is sha256_password, because it sends the
         # password in that first response.
         if self._auth_plugin_name == "sha256_password":
-            self._check(Demand.PASSWORD)
+            self._check(PasswordDemand.PASSWORD)
         self._is_logging_in = True
         try:
             super()._request_authentication()  # type: ignore[misc]
@@ -124,17 +129,17 @@ class GuardedConnection(Connection):
             self._is_logging_in = False
 
     def _process_auth(self, plugin_name: bytes, *rest: Any) -> Any:
-        self._check(demand_of(plugin_name.decode("latin-1")))
+        self._check(password_demand_of_plugin(plugin_name.decode("latin-1")))
         return super()._process_auth(plugin_name, *rest)  # type: ignore[misc]
 
     def _read_packet(self, *kind: Any) -> Any:
         packet = super()._read_packet(*kind)  # type: ignore[no-untyped-call]
-        if self._is_logging_in and packet.get_all_data().startswith(_FULL_AUTHENTICATION):
-            self._check(Demand.PASSWORD)
+        if self._is_logging_in and packet.get_all_data().startswith(_FULL_AUTH_REQUEST_PACKET):
+            self._check(PasswordDemand.PASSWORD)
         return packet
 
 
-class CompressedConnection(GuardedConnection):
+class CompressedConnection(PasswordGuardConnection):
     """Adds the compressed protocol, which starts after the login and which PyMySQL lacks."""
 
     def __init__(self, algorithm: Algorithm, **options: Any) -> None:
@@ -157,7 +162,7 @@ class CompressedConnection(GuardedConnection):
         assert isinstance(parts._sock, socket.socket)  # noqa: SLF001
         compressed = CompressedSocket(parts._sock, codec(self._algorithm))  # noqa: SLF001
         parts._rfile.close()  # noqa: SLF001
-        parts._sock, parts._rfile = compressed, _File(compressed)  # noqa: SLF001
+        parts._sock, parts._rfile = compressed, _CompressedSocketFile(compressed)  # noqa: SLF001
 
     def write_packet(self, payload: bytes) -> None:
         """Write a packet, appending the compression level to the handshake response if zstd is
@@ -170,21 +175,21 @@ class CompressedConnection(GuardedConnection):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClientTraits:
+class ClientSessionOptions:
     """The capability flags and the character set that a client chose when it logged in to the
     relay. The relay uses the same ones to forward that client's statements to the source.
     """
 
     capabilities: int = 0
-    charset: int = _UTF8MB4_GENERAL
+    charset: int = _UTF8MB4_GENERAL_CI_ID
 
 
-class ClientsConnection(GuardedConnection):
+class ClientProxyConnection(PasswordGuardConnection):
     """A connection to the source that logs in with the capabilities and character set of the
     relay's client.
     """
 
-    def __init__(self, traits: ClientTraits, **options: Any) -> None:
+    def __init__(self, traits: ClientSessionOptions, **options: Any) -> None:
         super().__init__(client_flag=int(traits.capabilities), **options)
         self._collation_id: int | None = traits.charset
 
@@ -195,11 +200,17 @@ class ClientsConnection(GuardedConnection):
         """
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
-            if collation == CHARSET_UTF8MB4 and version_of(version).is_mariadb_or_before(8):
+            if collation == CHARSET_UTF8MB4 and parse_server_version(version).is_mariadb_or_before(
+                8
+            ):
                 # Use utf8mb4_general_ci on MariaDB and on MySQL before 8.0, which lack the
                 # collation that the relay's greeting offers.
-                collation = _UTF8MB4_GENERAL
-            payload = payload[:_CHARSET_AT] + bytes((collation,)) + payload[_CHARSET_AT + 1 :]
+                collation = _UTF8MB4_GENERAL_CI_ID
+            payload = (
+                payload[:_HANDSHAKE_CHARSET_OFFSET]
+                + bytes((collation,))
+                + payload[_HANDSHAKE_CHARSET_OFFSET + 1 :]
+            )
             if len(payload) != SSL_REQUEST_BYTES:
                 self._collation_id = None
         super().write_packet(payload)
@@ -208,7 +219,7 @@ class ClientsConnection(GuardedConnection):
         """Do nothing, because PyMySQL's SET NAMES would replace the client's choice."""
 
 
-class _File:
+class _CompressedSocketFile:
     """Replaces the file object over the socket from which PyMySQL reads."""
 
     def __init__(self, compressed: CompressedSocket) -> None:
@@ -221,7 +232,7 @@ class _File:
         """Do nothing, because the socket is closed separately."""
 
 
-def set_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
+def enable_connection_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
     """Enable TLS on a connection directly, because PyMySQL's options cannot combine `preferred`
     with a certificate.
     """
@@ -232,7 +243,7 @@ def set_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
         parts.client_flag |= CLIENT.SSL
 
 
-def bare_context(tls: TlsOptions) -> SSLContext:
+def create_bare_tls_context(tls: TlsOptions) -> SSLContext:
     """Create the TLS context for this mode, without loading any certificate files."""
     mode = tls.mode or "preferred"
     # Python's default context is not used, because its strict checks reject the certificates that
@@ -242,7 +253,7 @@ def bare_context(tls: TlsOptions) -> SSLContext:
     # in common with MySQL 8.0.12.
     context.set_ciphers("DEFAULT")
     context.check_hostname = mode == "verify-identity"
-    verifies = mode in VERIFYING
+    verifies = mode in VERIFYING_TLS_MODES
     context.verify_mode = CERT_REQUIRED if verifies else CERT_NONE
     if verifies and not tls.ca:
         context.load_default_certs()

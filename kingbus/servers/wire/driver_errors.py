@@ -9,7 +9,7 @@ import pymysql
 from pymysql.constants import ER
 
 from kingbus.binlog.errors import TEMPORARY_ERROR_CODES
-from kingbus.inputs.reasons import driver_message
+from kingbus.inputs.reasons import pymysql_error_text
 from kingbus.mysql.errors import ProtocolError
 from kingbus.servers.errors import (
     ServerError,
@@ -21,18 +21,22 @@ from kingbus.servers.errors import (
 )
 from kingbus.servers.wire.driver import CR_COMPRESSION_WRONGLY_CONFIGURED
 
-_CLIENT_REFUSALS: Final = frozenset((2026, 2059, 2061, CR_COMPRESSION_WRONGLY_CONFIGURED))
+_PERMANENT_CLIENT_ERROR_CODES: Final = frozenset(
+    (2026, 2059, 2061, CR_COMPRESSION_WRONGLY_CONFIGURED)
+)
 """Client errors (2000 to 2999) for which a retry does not help: no TLS, an unknown login plugin,
 unsupported compression."""
 
-_ACCOUNT_REFUSALS: Final = frozenset((1130, 1251, 1524, 1698, 1820, 1862, 3118, 3955, 4151))
+_ACCOUNT_REFUSED_ERROR_CODES: Final = frozenset(
+    (1130, 1251, 1524, 1698, 1820, 1862, 3118, 3955, 4151)
+)
 """The errors for an account that is not for this host, has an unusable plugin, has expired or is
 locked.
 """
 
-_CERTIFICATE_REFUSED: Final = ("CERTIFICATE", "UNKNOWN_CA")
+_CERTIFICATE_REFUSED_KEYWORDS: Final = ("CERTIFICATE", "UNKNOWN_CA")
 """Parts of the names of OpenSSL's errors for a server that refuses the client's certificate."""
-_TOO_OLD: Final = (
+_TLS_TOO_OLD_KEYWORDS: Final = (
     "PROTOCOL",
     "CIPHER",
     "HANDSHAKE_FAILURE",
@@ -49,25 +53,25 @@ this client accepts.
 _T = TypeVar("_T")
 
 
-def first_cause(error: OSError) -> OSError:
+def underlying_os_error(error: OSError) -> OSError:
     """Return the underlying system error. Trio wraps the errors for all addresses of a host in one
     group.
     """
     cause = error.__cause__
     if isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
-    return first_cause(cause) if isinstance(cause, OSError) else error
+    return underlying_os_error(cause) if isinstance(cause, OSError) else error
 
 
-def reason_of(error: OSError) -> str:
+def os_error_message(error: OSError) -> str:
     """Return the operating system's message for a connection error."""
-    error = first_cause(error)
+    error = underlying_os_error(error)
     if error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)
     return error.strerror or str(error)
 
 
-def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
+def call_translating_errors(address: str, call: Callable[[], _T]) -> _T:
     """Run a blocking PyMySQL call, and translate its exceptions into kingbus's errors for an
     unreachable or refusing source. This includes the errors caused by a peer that is not a MySQL
     server.
@@ -75,9 +79,9 @@ def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
     try:
         return call()
     except pymysql.err.MySQLError as error:
-        raise error_of(address, error) from error
+        raise translate_pymysql_error(address, error) from error
     except OSError as error:
-        raise SourceUnreachableError(f"{address}: {reason_of(error)}") from error
+        raise SourceUnreachableError(f"{address}: {os_error_message(error)}") from error
     except ProtocolError as error:
         raise SourceUnreachableError(f"{address}: {error.message}") from error
     except (SourceRefusedError, SourceUnreachableError):
@@ -90,23 +94,25 @@ def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
         ) from error
 
 
-def error_of(address: str, error: pymysql.err.MySQLError) -> ServerError:
+def translate_pymysql_error(address: str, error: pymysql.err.MySQLError) -> ServerError:
     code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
-    text = driver_message(error)
+    text = pymysql_error_text(error)
     handshake, cause = getattr(error, "original_exception", None), error.__context__
     if isinstance(handshake, ssl.SSLError):
-        return _tls_error(address, handshake)
-    if isinstance(cause, ssl.SSLError) and _has(cause.reason or "", _CERTIFICATE_REFUSED):
-        return _certificate_refused(address, cause.reason or "")
+        return _translate_tls_error(address, handshake)
+    if isinstance(cause, ssl.SSLError) and _contains_any_keyword(
+        cause.reason or "", _CERTIFICATE_REFUSED_KEYWORDS
+    ):
+        return _certificate_refused_error(address, cause.reason or "")
     if isinstance(cause, TimeoutError):
         return SourceUnreachableError(
             f"{address}: no answer in time", hint="If that is normal, set source.connect-timeout."
         )
     is_trouble = code in TEMPORARY_ERROR_CODES or 2000 <= code < 3000 or code == 0
-    if is_trouble and code not in _CLIENT_REFUSALS:
+    if is_trouble and code not in _PERMANENT_CLIENT_ERROR_CODES:
         is_busy = code in TEMPORARY_ERROR_CODES and code != ER.SERVER_SHUTDOWN
         return (SourceBusyError if is_busy else SourceUnreachableError)(f"{address}: {text}", code)
-    if code in _ACCOUNT_REFUSALS:
+    if code in _ACCOUNT_REFUSED_ERROR_CODES:
         return SourceAccountError(f"{address}: {text} (error {code})", code)
     refusal = SourceLoginError if code == ER.ACCESS_DENIED_ERROR else SourceRefusedError
     return refusal(f"{address}: {text} (error {code})", code)
@@ -115,10 +121,12 @@ def error_of(address: str, error: pymysql.err.MySQLError) -> ServerError:
 def is_tls_too_old(error: pymysql.err.MySQLError) -> bool:
     """Return whether the server has no TLS version or algorithm that this client accepts."""
     handshake = getattr(error, "original_exception", None)
-    return isinstance(handshake, ssl.SSLError) and _has(handshake.reason or "", _TOO_OLD)
+    return isinstance(handshake, ssl.SSLError) and _contains_any_keyword(
+        handshake.reason or "", _TLS_TOO_OLD_KEYWORDS
+    )
 
 
-def _tls_error(address: str, error: ssl.SSLError) -> ServerError:
+def _translate_tls_error(address: str, error: ssl.SSLError) -> ServerError:
     """Translate a failed TLS handshake. The result allows a retry only if the connection was
     lost.
     """
@@ -130,9 +138,9 @@ def _tls_error(address: str, error: ssl.SSLError) -> ServerError:
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return SourceUnreachableError(f"{address}: connection lost in the TLS handshake")
     reason = error.reason or str(error)
-    if _has(reason, _CERTIFICATE_REFUSED):
-        return _certificate_refused(address, reason)
-    is_old = _has(reason, _TOO_OLD)
+    if _contains_any_keyword(reason, _CERTIFICATE_REFUSED_KEYWORDS):
+        return _certificate_refused_error(address, reason)
+    is_old = _contains_any_keyword(reason, _TLS_TOO_OLD_KEYWORDS)
     why = "its TLS is older than 1.2, or weak: " if is_old else ""
     return SourceRefusedError(
         f"{address}: no TLS connection ({why}{reason.replace('_', ' ').lower()})",
@@ -145,12 +153,12 @@ def _tls_error(address: str, error: ssl.SSLError) -> ServerError:
     )
 
 
-def _certificate_refused(address: str, reason: str) -> ServerError:
+def _certificate_refused_error(address: str, reason: str) -> ServerError:
     return SourceRefusedError(
         f"{address}: the source refuses this client's certificate ({reason})",
         hint="Set `cert` and `key` of the TLS to the source.",
     )
 
 
-def _has(reason: str, words: Iterable[str]) -> bool:
+def _contains_any_keyword(reason: str, words: Iterable[str]) -> bool:
     return any(word in reason for word in words)

@@ -13,14 +13,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from kingbus.servers.errors import SourceRefusedError
 
 PLUGIN: Final = "parsec"
-RANDOM_BYTES: Final = 32
-KEY_BYTES: Final = 32
+NONCE_BYTES: Final = 32
+DERIVED_KEY_BYTES: Final = 32
 
-_MORE_DATA: Final = b"\x01"
+_AUTH_MORE_DATA_PREFIX: Final = b"\x01"
 """The prefix of the server's messages for a plugin, except the first one."""
-_PBKDF2: Final = ord("P")
-_ROUNDS_MIN: Final = 1024
-_DOUBLINGS_MAX: Final = 10
+_PBKDF2_METHOD_BYTE: Final = ord("P")
+_PBKDF2_ROUNDS_MIN: Final = 1024
+_PBKDF2_DOUBLINGS_MAX: Final = 10
 """How often the server may double the PBKDF2 rounds. The maximum takes about half a second to
 compute.
 """
@@ -38,20 +38,22 @@ class ParsecLogin:
         theirs = packet.read_all()
         # Send an empty packet, which asks the server for the account's salt.
         connection.write_packet(b"")
-        salt = connection._read_packet().read_all().removeprefix(_MORE_DATA)  # noqa: SLF001
-        own = os.urandom(RANDOM_BYTES)
-        connection.write_packet(response(connection.password, salt, theirs=theirs, own=own))
+        salt = connection._read_packet().read_all().removeprefix(_AUTH_MORE_DATA_PREFIX)  # noqa: SLF001
+        own = os.urandom(NONCE_BYTES)
+        connection.write_packet(
+            compute_parsec_response(connection.password, salt, theirs=theirs, own=own)
+        )
         return connection._read_packet()  # noqa: SLF001
 
 
-def response(password: bytes, salt: bytes, *, theirs: bytes, own: bytes) -> bytes:
+def compute_parsec_response(password: bytes, salt: bytes, *, theirs: bytes, own: bytes) -> bytes:
     """Return the client's random bytes and its signature. Raises SourceRefusedError for an unknown
     method.
 
     The first two bytes of `salt` give the method, and how often its 1024 rounds are doubled.
     """
-    if len(salt) <= 2 or salt[0] != _PBKDF2 or salt[1] > _DOUBLINGS_MAX:
+    if len(salt) <= 2 or salt[0] != _PBKDF2_METHOD_BYTE or salt[1] > _PBKDF2_DOUBLINGS_MAX:
         raise SourceRefusedError(f"the source's login plugin {PLUGIN} asks for an unknown method")
-    rounds = _ROUNDS_MIN << salt[1]
-    key = hashlib.pbkdf2_hmac("sha512", password, salt[2:], rounds, dklen=KEY_BYTES)
+    rounds = _PBKDF2_ROUNDS_MIN << salt[1]
+    key = hashlib.pbkdf2_hmac("sha512", password, salt[2:], rounds, dklen=DERIVED_KEY_BYTES)
     return own + Ed25519PrivateKey.from_private_bytes(key).sign(theirs + own)

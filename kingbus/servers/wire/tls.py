@@ -20,17 +20,17 @@ from kingbus.security.certificate_files import (
     CertificateError,
     CertificatePair,
     read_authorities,
-    read_pair,
+    read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
 from kingbus.servers.errors import SourceUnfitError
-from kingbus.servers.wire.driver import bare_context
+from kingbus.servers.wire.driver import create_bare_tls_context
 
 _log = get_logger("source")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Files:
+class _LoadedTlsFiles:
     context: ssl.SSLContext
     pair: CertificatePair | None
     authorities: Authorities | None
@@ -55,13 +55,13 @@ class _Files:
         return own or (self.authorities.outdated(now) if self.authorities is not None else "")
 
 
-class SourceContexts:
+class SourceTlsContextCache:
     """Caches one TLS context for each set of certificate files. It is thread-safe, and all methods
     block.
     """
 
     def __init__(self) -> None:
-        self._kept: dict[bytes, ReloadedFiles[_Files]] = {}
+        self._kept: dict[bytes, ReloadedFiles[_LoadedTlsFiles]] = {}
         self._problems: dict[bytes, str] = {}
         self._lock = threading.Lock()
 
@@ -70,9 +70,9 @@ class SourceContexts:
         usable.
         """
         if not (tls.ca or tls.cert):
-            return bare_context(tls)
+            return create_bare_tls_context(tls)
         try:
-            return self._files(tls).value.context
+            return self._load_or_refresh_files(tls).value.context
         except CertificateError as error:
             raise SourceUnfitError(f"TLS towards the source: {error}") from None
 
@@ -84,10 +84,10 @@ class SourceContexts:
         for tls in in_use:
             if tls.mode == "disabled" or not (tls.ca or tls.cert):
                 continue
-            key = _key(tls)
+            key = _tls_options_cache_key(tls)
             keys.add(key)
             try:
-                self._files(tls)
+                self._load_or_refresh_files(tls)
                 self._problems.pop(key, None)
             except CertificateError as error:
                 if self._problems.get(key) != str(error):
@@ -110,30 +110,32 @@ class SourceContexts:
             ]
         return [each for each in found if each.expires is not None or each.problem]
 
-    def _files(self, tls: TlsOptions) -> ReloadedFiles[_Files]:
-        key = _key(tls)
+    def _load_or_refresh_files(self, tls: TlsOptions) -> ReloadedFiles[_LoadedTlsFiles]:
+        key = _tls_options_cache_key(tls)
         with self._lock:
             kept = self._kept.get(key)
         if kept is not None:
             kept.refresh()
             return kept
         files = [Path(each) for each in (tls.ca, tls.cert, tls.key) if each]
-        kept = ReloadedFiles("tls.source", files, partial(_read, tls), _Files.outdated)
+        kept = ReloadedFiles(
+            "tls.source", files, partial(_load_tls_files, tls), _LoadedTlsFiles.outdated
+        )
         with self._lock:
             return self._kept.setdefault(key, kept)
 
 
-def _key(tls: TlsOptions) -> bytes:
+def _tls_options_cache_key(tls: TlsOptions) -> bytes:
     return tls.SerializeToString(deterministic=True)
 
 
-def _read(tls: TlsOptions) -> _Files:
-    context = bare_context(tls)
+def _load_tls_files(tls: TlsOptions) -> _LoadedTlsFiles:
+    context = create_bare_tls_context(tls)
     authorities = pair = None
     if tls.ca:
         authorities = read_authorities(Path(tls.ca))
         authorities.load_into(context)
     if tls.cert:
-        pair = read_pair(Path(tls.cert), Path(tls.key or tls.cert))
+        pair = read_certificate_and_key(Path(tls.cert), Path(tls.key or tls.cert))
         pair.load_into(context)
-    return _Files(context=context, pair=pair, authorities=authorities)
+    return _LoadedTlsFiles(context=context, pair=pair, authorities=authorities)

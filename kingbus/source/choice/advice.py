@@ -11,29 +11,33 @@ from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import CLOCK_SECONDS_MAX
+from kingbus.problems import CLOCK_SKEW_SECONDS_MAX
 from kingbus.servers import expiry
-from kingbus.servers.group import OUTSIDE
-from kingbus.servers.reader import LOGS_APPLIED
-from kingbus.servers.semi_sync import BEFORE_MOVING, unsafe_commits_problem, unsafe_settings
-from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
-from kingbus.servers.survey import Survey
+from kingbus.servers.group import OUTSIDE_GROUP_REASON
+from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
+from kingbus.servers.semi_sync import (
+    BEFORE_MOVING_REPLICA_ADVICE,
+    unsafe_commits_problem,
+    unsafe_settings,
+)
+from kingbus.servers.server_info import GTID, SourceInfo, source_setting_warnings
+from kingbus.servers.survey import SourceSurvey
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
     ServerReport,
     StoredState,
     decide,
-    wrong_settings,
+    list_blocking_settings,
 )
 from kingbus.texts import without_backticks
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """The shortest binlog retention that is advised, so that an outage overnight leaves no gap."""
 
-_RELAY_IDS: Final = range(1 << 30, 1 << 31)
+_RELAY_SERVER_ID_RANGE: Final = range(1 << 30, 1 << 31)
 """The range from which relays choose their own server ids."""
 
 OK: Final = "ok"
@@ -49,10 +53,10 @@ _RETENTION_HINT_SECONDS: Final = 7 * 86400
 _NO_RETENTION_PROBLEM: Final = (
     "it deletes binary logs at once, so a short interruption causes a gap"
 )
-_NEVER_PROMOTED: Final = (
+_UNLOGGED_REPLICA_PROBLEM: Final = (
     "as a replica it cannot be promoted, because its binary log lacks what it has applied"
 )
-_RDS_RETENTION: Final = "CALL mysql.rds_set_configuration('binlog retention hours', 168)"
+_RDS_SET_RETENTION_SQL: Final = "CALL mysql.rds_set_configuration('binlog retention hours', 168)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,9 +76,9 @@ class Check:
     """
 
 
-def checks_of(
+def check_source_settings(
     info: SourceInfo,
-    survey: Survey,
+    survey: SourceSurvey,
     *,
     clock: float,
     own_id: int = 0,
@@ -88,7 +92,7 @@ def checks_of(
     """
     config = SourceConfig(mode=mode, flavor=flavor)
     known = StoredState(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
-    refused = dict(wrong_settings(known, info))
+    refused = dict(list_blocking_settings(known, info))
     decision = decide(known, ServerReport(address=info.address, info=info), Context())
     if decision.code == Code.CUT_OFF:
         refused["replication_group"] = decision.cause
@@ -96,38 +100,42 @@ def checks_of(
         replace(check, verdict=ERROR, problem=refused[check.name])
         if check.name in refused
         else check
-        for check in _checks(info, survey, clock=clock, own_id=own_id)
+        for check in _run_setting_checks(info, survey, clock=clock, own_id=own_id)
     ]
 
 
-def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> Iterator[Check]:
+def _run_setting_checks(
+    info: SourceInfo, survey: SourceSurvey, *, clock: float, own_id: int
+) -> Iterator[Check]:
     is_mariadb = info.flavor == MARIADB
     yield Check(name="version", value=info.version)
     yield Check(
         name="log_bin",
         value="ON" if info.has_binlog else "OFF",
         hint="" if info.has_binlog else _binlog_hint(info, survey),
-        wanted={} if info.has_binlog else _options(info, survey, log_bin="binlog"),
+        wanted={}
+        if info.has_binlog
+        else _my_cnf_options_unless_managed(info, survey, log_bin="binlog"),
     )
     if is_mariadb:
-        yield _strict_mode(info, survey)
+        yield _check_gtid_strict_mode(info, survey)
     else:
-        yield _gtid_mode(info, survey)
+        yield _check_gtid_mode(info, survey)
         yield Check(name="server_uuid", value=info.server_uuid)
-    yield _server_id(info, survey, own_id)
+    yield _check_server_id(info, survey, own_id)
     if not info.has_binlog:
         return  # Skip the remaining checks, which all concern the binary log.
     yield from _check_group(info, survey)
-    yield from _check_logs_applied(info, survey)
+    yield from _check_log_replica_updates(info, survey)
     yield from _check_binlog_contents(info, survey)
-    yield _retention(info, survey)
-    yield from _durability(info, survey)
-    yield _semi_sync(info, survey, own_id)
-    yield _encryption(info, survey)
-    yield _clock(info, clock)
+    yield _check_binlog_retention(info, survey)
+    yield from _check_durability_settings(info, survey)
+    yield _check_semi_sync_settings(info, survey, own_id)
+    yield _check_tls_encryption(info, survey)
+    yield _check_clock_skew(info, clock)
 
 
-def _binlog_hint(info: SourceInfo, survey: Survey) -> str:
+def _binlog_hint(info: SourceInfo, survey: SourceSurvey) -> str:
     """Return advice on switching the binary log on. Cloud providers have no `log_bin` parameter, so
     each needs its own advice.
     """
@@ -143,25 +151,27 @@ def _binlog_hint(info: SourceInfo, survey: Survey) -> str:
     return "Set log_bin in its configuration file and restart it."
 
 
-def _gtid_mode(info: SourceInfo, survey: Survey) -> Check:
+def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
     value = info.gtid_mode.upper() or "OFF"
     steps = (
         "Online, step by step: SET GLOBAL enforce_gtid_consistency = ON, then gtid_mode = "
         "OFF_PERMISSIVE, ON_PERMISSIVE and ON; and both in its configuration file. Or relay it "
         "without GTIDs: --mode position"
     )
-    if place := _provider_settings_place(info, survey):
+    if place := _cloud_settings_location(info, survey):
         steps = (
             f"In {place}, step by step: enforce_gtid_consistency = ON, then gtid_mode = "
             "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
         )
     if value == "ON":
         return Check(name="gtid_mode", value=value)
-    wanted = _options(info, survey, gtid_mode="ON", enforce_gtid_consistency="ON")
+    wanted = _my_cnf_options_unless_managed(
+        info, survey, gtid_mode="ON", enforce_gtid_consistency="ON"
+    )
     return Check(name="gtid_mode", value=value, hint=steps, wanted=wanted)
 
 
-def _strict_mode(info: SourceInfo, survey: Survey) -> Check:
+def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
     value = survey.variables.get("gtid_strict_mode", "")
     if value != "OFF":
         return Check(name="gtid_strict_mode", value=value)
@@ -171,11 +181,11 @@ def _strict_mode(info: SourceInfo, survey: Survey) -> Check:
         verdict=WARNING,
         problem="a write at a replica may reuse a sequence number, and strict replicas stop at it",
         hint=_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
-        wanted=_options(info, survey, gtid_strict_mode="ON"),
+        wanted=_my_cnf_options_unless_managed(info, survey, gtid_strict_mode="ON"),
     )
 
 
-def _server_id(info: SourceInfo, survey: Survey, own_id: int) -> Check:
+def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Check:
     other = (survey.replicas or {}).get(own_id, "") if own_id else ""
     value = str(info.server_id)
     if info.server_id == 0:
@@ -204,7 +214,7 @@ def _server_id(info: SourceInfo, survey: Survey, own_id: int) -> Check:
     return Check(name="server_id", value=value)
 
 
-def _check_group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
     name = "replication_group"
     if info.is_galera:
         yield Check(name=name, value="Galera")
@@ -215,7 +225,7 @@ def _check_group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
             name=name,
             value="stopped",
             verdict=WARNING,
-            problem=f"{OUTSIDE}: the other members never get them",
+            problem=f"{OUTSIDE_GROUP_REASON}: the other members never get them",
             hint="START GROUP_REPLICATION, unless it has left the group.",
         )
     elif info.group is None and survey.variables.get("group_replication_group_name"):
@@ -228,18 +238,18 @@ def _check_group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
         )
 
 
-def _check_logs_applied(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_log_replica_updates(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
     """Check that the server logs the transactions that it applies as a replica.
 
     A MariaDB server needs that even if it does not replicate yet, because it cannot be promoted
     otherwise, and the restart that changes the setting must not wait for the incident.
     """
-    name = next((each for each in LOGS_APPLIED if each in survey.variables), "")
+    name = next((each for each in LOG_REPLICA_UPDATES_NAMES if each in survey.variables), "")
     if not name:
         return
-    value, problems = survey.variables[name], list(warnings_of(info))
+    value, problems = survey.variables[name], list(source_setting_warnings(info))
     if value == "OFF" and info.flavor == MARIADB:
-        problems.append(_NEVER_PROMOTED)
+        problems.append(_UNLOGGED_REPLICA_PROBLEM)
     if not problems:
         yield Check(name=name, value=value)
         return
@@ -249,11 +259,11 @@ def _check_logs_applied(info: SourceInfo, survey: Survey) -> Iterator[Check]:
         verdict=WARNING,
         problem="; ".join(problems),
         hint=f"Set {name} = ON in its configuration and restart it.",
-        wanted=_options(info, survey, **{name: "ON"}),
+        wanted=_my_cnf_options_unless_managed(info, survey, **{name: "ON"}),
     )
 
 
-_RIGHT_VALUES: Final = {
+_RECOMMENDED_BINLOG_VALUES: Final = {
     "binlog_format": (
         "ROW",
         "statements are relayed unchanged, but contain no rows for programs that need them",
@@ -267,11 +277,11 @@ _RIGHT_VALUES: Final = {
 """Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
-def _check_binlog_contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
     """Check the settings that decide what the binary log contains."""
-    for name, (right, problem) in _RIGHT_VALUES.items():
+    for name, (right, problem) in _RECOMMENDED_BINLOG_VALUES.items():
         yield from _check_variable(info, survey, name, right, problem)
-    yield from _row_metadata(info, survey)
+    yield from _check_binlog_row_metadata(info, survey)
     if survey.filters is None:
         yield Check(
             name="binlog_filters",
@@ -291,7 +301,7 @@ def _check_binlog_contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
         )
 
 
-def _row_metadata(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_binlog_row_metadata(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
     """Advise logging column names with binlog_row_metadata=FULL. This is not a warning, since most
     undos work without the names.
     """
@@ -305,11 +315,11 @@ def _row_metadata(info: SourceInfo, survey: Survey) -> Iterator[Check]:
             value=value,
             hint="With FULL, an undo can match the logged columns by name after an ALTER TABLE: "
             + _set_variable_hint(info, survey, name, "FULL"),
-            wanted=_options(info, survey, **{name: "FULL"}),
+            wanted=_my_cnf_options_unless_managed(info, survey, **{name: "FULL"}),
         )
 
 
-def _retention(info: SourceInfo, survey: Survey) -> Check:
+def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
     name = "retention"
     if survey.is_rds and survey.rds_retention is None:
         return Check(
@@ -320,12 +330,12 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
             hint="Query it as the administrator: CALL mysql.rds_show_configuration",
         )
     variables = survey.variables
-    seconds = expiry.keeps_seconds(info.version, variables, survey.rds_retention)
+    seconds = expiry.binlog_retention_seconds(info.version, variables, survey.rds_retention)
     wanted: dict[str, str] = {}
     if survey.rds_retention is not None:
-        hint = _RDS_RETENTION
+        hint = _RDS_SET_RETENTION_SQL
         if not survey.rds_retention.isdecimal():
-            is_aurora = seconds != expiry.PURGED_AT_ONCE
+            is_aurora = seconds != expiry.NO_BINLOG_RETENTION
             return Check(
                 name=name,
                 value="binlog retention hours: NULL",
@@ -339,8 +349,8 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
         if "binlog_expire_logs_seconds" in variables or _is_azure(info, survey):
             setting, advised = "binlog_expire_logs_seconds", _RETENTION_HINT_SECONDS
         hint = _set_variable_hint(info, survey, setting, str(advised))
-        wanted = _options(info, survey, **{setting: str(advised)})
-    if seconds == expiry.PURGED_AT_ONCE:
+        wanted = _my_cnf_options_unless_managed(info, survey, **{setting: str(advised)})
+    if seconds == expiry.NO_BINLOG_RETENTION:
         return Check(
             name=name,
             value=f"{setting}: 0",
@@ -362,13 +372,13 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
     )
 
 
-def _durability(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_durability_settings(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
     problem = "if its machine crashes, it may lose transactions that replicas already have"
     for name in ("sync_binlog", "innodb_flush_log_at_trx_commit"):
         yield from _check_variable(info, survey, name, "1", problem)
 
 
-def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
+def _check_semi_sync_settings(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Check:
     """Check whether the server's semi-sync settings would make its confirmed commits safe in a
     relay with `--semi-sync`.
     """
@@ -380,11 +390,13 @@ def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
             hint="After `kingbus source semi-sync on`, a dying source loses no confirmed commit.",
         )
 
-    are_relays = [each == own_id or each in _RELAY_IDS for each in survey.replicas or {}]
+    are_relays = [
+        each == own_id or each in _RELAY_SERVER_ID_RANGE for each in survey.replicas or {}
+    ]
     has_relay = any(are_relays)
     # Warn if a semi-sync replica other than the relay may be attached, because the source does not
     # say which of its replicas acknowledge.
-    moving = BEFORE_MOVING if semi_sync.clients and are_relays != [True] else ""
+    moving = BEFORE_MOVING_REPLICA_ADVICE if semi_sync.clients and are_relays != [True] else ""
 
     def warning(value: str, problem: str, hint: str) -> Check:
         problem = f"{problem}. {moving}" if moving else problem
@@ -407,7 +419,7 @@ def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
     return Check(name=name, value="ON", hint=moving)
 
 
-def _encryption(info: SourceInfo, survey: Survey) -> Check:
+def _check_tls_encryption(info: SourceInfo, survey: SourceSurvey) -> Check:
     if survey.encryption or Address.parse(info.address).is_loopback:
         return Check(name="tls", value=survey.encryption or "off")
     return Check(
@@ -419,10 +431,10 @@ def _encryption(info: SourceInfo, survey: Survey) -> Check:
     )
 
 
-def _clock(info: SourceInfo, clock: float) -> Check:
+def _check_clock_skew(info: SourceInfo, clock: float) -> Check:
     difference = info.clock - clock
     value = f"{difference:+.0f} s" if abs(difference) >= 1 else "0 s"
-    if abs(difference) <= CLOCK_SECONDS_MAX:
+    if abs(difference) <= CLOCK_SKEW_SECONDS_MAX:
         return Check(name="clock", value=value)
     way = "ahead of" if difference > 0 else "behind"
     return Check(
@@ -435,7 +447,7 @@ def _clock(info: SourceInfo, clock: float) -> Check:
 
 
 def _check_variable(
-    info: SourceInfo, survey: Survey, name: str, right: str, problem: str
+    info: SourceInfo, survey: SourceSurvey, name: str, right: str, problem: str
 ) -> Iterator[Check]:
     """Check that a variable has the `right` value, unless the server's version lacks it."""
     value = survey.variables.get(name, "").upper()
@@ -448,7 +460,7 @@ def _check_variable(
             verdict=WARNING,
             problem=problem,
             hint=_set_variable_hint(info, survey, name, right),
-            wanted=_options(info, survey, **{name: right}),
+            wanted=_my_cnf_options_unless_managed(info, survey, **{name: right}),
         )
 
 
@@ -456,23 +468,25 @@ def _grant_hint(privilege: str) -> str:
     return f"Check as an administrator, or GRANT {privilege} ON *.* TO this user"
 
 
-def _set_variable_hint(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
+def _set_variable_hint(info: SourceInfo, survey: SourceSurvey, name: str, value: str) -> str:
     """Return advice on how to set a variable permanently at this server."""
-    if place := _provider_settings_place(info, survey):
+    if place := _cloud_settings_location(info, survey):
         return f"Set {name} = {value} in {place}."
-    if version_of(info.version).is_mysql_from(8):
+    if parse_server_version(info.version).is_mysql_at_least(8):
         return f"SET PERSIST {name} = {value}"
     return f"SET GLOBAL {name} = {value}, and the same in its configuration file"
 
 
-def _options(info: SourceInfo, survey: Survey, **options: str) -> dict[str, str]:
+def _my_cnf_options_unless_managed(
+    info: SourceInfo, survey: SourceSurvey, **options: str
+) -> dict[str, str]:
     """Return the given my.cnf options as the fix for a check, or none for a cloud provider's
     managed server, which has no such file.
     """
-    return {} if _provider_settings_place(info, survey) else options
+    return {} if _cloud_settings_location(info, survey) else options
 
 
-def _provider_settings_place(info: SourceInfo, survey: Survey) -> str:
+def _cloud_settings_location(info: SourceInfo, survey: SourceSurvey) -> str:
     """Return where a cloud provider's managed server is configured, since nobody may SET GLOBAL
     there. Return "" for any other server.
     """
@@ -485,7 +499,7 @@ def _provider_settings_place(info: SourceInfo, survey: Survey) -> str:
     return "its database flags" if "-google" in info.version else ""
 
 
-def _is_azure(info: SourceInfo, survey: Survey) -> bool:
+def _is_azure(info: SourceInfo, survey: SourceSurvey) -> bool:
     return expiry.is_azure(info.version, survey.variables)
 
 

@@ -21,23 +21,28 @@ from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
-from kingbus.servers.server_info import SourceInfo, unanswered, warnings_of
-from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
+from kingbus.servers.server_info import SourceInfo, placeholder_source_info, source_setting_warnings
+from kingbus.servers.wire.clear_login import SEND_PASSWORD_OPTION, PasswordWithheldError
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, missing_at, wrong_settings
-from kingbus.source.choice.fitness import Judgement, Verdict, ranked
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.inquiry import ExaminationResult, Inquiry, Login, until_ready
+from kingbus.source.choice.decision import Context, find_missing_gtids, list_blocking_settings
+from kingbus.source.choice.fitness import Judgement, Verdict, rank_for_failover
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.inquiry import (
+    ExaminationResult,
+    Inquiry,
+    Login,
+    examine_until_server_ready,
+)
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.choice.samples import find_stored
-from kingbus.texts import for_channel, shell_words
+from kingbus.source.choice.samples import find_stored_transaction
+from kingbus.texts import add_channel_option, quote_shell_words
 
 _log = log.get_logger("receiver")
 
 CHECK_SECONDS_MAX: Final = 10.0
-ASK_SECONDS_MAX: Final = 8.0
+CANDIDATE_QUERY_SECONDS_MAX: Final = 8.0
 """The timeout for asking all candidates, in parallel."""
-SLOW_SECONDS_MAX: Final = 15.0
+SLOW_LOGIN_SECONDS_MAX: Final = 15.0
 """The longest login timeout for an operator's request, however high `connect-timeout` is set. A
 node that forwards the request waits only 20 s for the leader.
 """
@@ -46,21 +51,21 @@ COMPARE_SECONDS_MAX: Final = 3.0
 
 The receiver compares again, and waits longer if the server has to read a large file first.
 """
-SEARCH_SECONDS_MAX: Final = 1.5
+LAG_LOOKUP_SECONDS_MAX: Final = 1.5
 """The timeout for finding the time of the first transaction that a candidate lacks."""
-SIZE_SECONDS_MAX: Final = 3.0
+BINLOG_SIZE_QUERY_SECONDS_MAX: Final = 3.0
 """The timeout for reading `max_binlog_size`. It is short because an operator is waiting, and the
 value only affects a warning.
 """
-_ORIGINS_MAX: Final = 8
+_LAG_LOOKUP_UUIDS_MAX: Final = 8
 
-UNNAMED: Final = "unnamed"
-WITHHELD: Final = "password-withheld"
+UNVERIFIED_ADDRESS_CODE: Final = "unnamed"
+PASSWORD_WITHHELD_CODE: Final = "password-withheld"
 """The code of a candidate that was not checked because logging in would have revealed the password.
-`UNNAMED` marks a candidate whose address only a replica has reported.
+`UNVERIFIED_ADDRESS_CODE` marks a candidate whose address only a replica has reported.
 """
 
-_VERDICT_OF: Final[dict[Code, Verdict]] = {
+_VERDICT_BY_DECISION_CODE: Final[dict[Code, Verdict]] = {
     Code.SOURCE: "source",
     Code.UNREACHABLE: "unreachable",
     Code.CUT_OFF: "unreachable",
@@ -78,20 +83,22 @@ class SourceCheckError(KingbusError):
 # Functions without I/O --------------------------------------------------------------------------
 
 
-def seconds_to_wait(config: SourceConfig, usual: float) -> float:
+def login_timeout_seconds(config: SourceConfig, usual: float) -> float:
     """Return the timeout for one login on an operator's request: `usual`, or longer if
     `connect-timeout` is set higher.
     """
-    return max(usual, min(config.connect_timeout, SLOW_SECONDS_MAX))
+    return max(usual, min(config.connect_timeout, SLOW_LOGIN_SECONDS_MAX))
 
 
 def slow_login_hint(seconds: float) -> str:
     """Return the advice for a login that got no answer within `seconds`, the result of
-    `seconds_to_wait`.
+    `login_timeout_seconds`.
     """
-    if seconds >= SLOW_SECONDS_MAX:
+    if seconds >= SLOW_LOGIN_SECONDS_MAX:
         return "This command cannot wait longer. If its logins take long, check its DNS look-ups."
-    return f"If its logins are only slow, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f}s."
+    return (
+        f"If its logins are only slow, set source.connect-timeout to {SLOW_LOGIN_SECONDS_MAX:.0f}s."
+    )
 
 
 def compared(examined: ExaminationResult) -> Judgement:
@@ -99,11 +106,16 @@ def compared(examined: ExaminationResult) -> Judgement:
     known, report, decision = examined.known, examined.report, examined.decision
     if isinstance(report.failure, PasswordWithheldError):
         return Judgement(
-            address=report.address, verdict="unchecked", code=WITHHELD, reason=str(report.failure)
+            address=report.address,
+            verdict="unchecked",
+            code=PASSWORD_WITHHELD_CODE,
+            reason=str(report.failure),
         )
     found = Judgement(
         address=report.address,
-        verdict=_VERDICT_OF.get(decision.code, "ready" if decision.pulls else "unfit"),
+        verdict=_VERDICT_BY_DECISION_CODE.get(
+            decision.code, "ready" if decision.pulls else "unfit"
+        ),
         code=decision.code.value,
         reason=decision.text,
         hint=decision.hint,
@@ -111,7 +123,7 @@ def compared(examined: ExaminationResult) -> Judgement:
     info = report.info
     if info is None:
         return found
-    missing = missing_at(known, info)
+    missing = find_missing_gtids(known, info)
     found = replace(
         found,
         version=info.version,
@@ -119,10 +131,12 @@ def compared(examined: ExaminationResult) -> Judgement:
         is_replica=report.is_attached,
         missing=missing.count(),
         missing_set=missing,
-        extra_set=sets_of(info).never_received(known.executed.union(known.before_start)),
+        extra_set=server_gtid_sets(info).find_gtids_missing_at_relay(
+            known.executed.union(known.before_start)
+        ),
     )
     if decision.pulls:
-        return replace(found, reason="; ".join(warnings_of(info)), seconds_behind=0)
+        return replace(found, reason="; ".join(source_setting_warnings(info)), seconds_behind=0)
     if decision.code not in {Code.LAGGING, Code.STRAY}:
         return found
     if report.is_attached:
@@ -141,24 +155,29 @@ def unnamed(address: str) -> Judgement:
     return Judgement(
         address=address,
         verdict="unchecked",
-        code=UNNAMED,
+        code=UNVERIFIED_ADDRESS_CODE,
         reason="a replica has registered this address; nobody has logged in there",
         is_replica=True,
     )
 
 
-def with_advice(found: Judgement, channel: str) -> Judgement:
+def add_command_hint(found: Judgement, channel: str) -> Judgement:
     """Add the channel to the commands in a candidate's hint. An unchecked candidate gets the
     command that checks it as its hint.
     """
     if found.verdict != "unchecked":
-        return replace(found, hint=for_channel(found.hint, channel))
+        return replace(found, hint=add_channel_option(found.hint, channel))
     try:
         check_host(Address.parse(found.address).host)
     except ValueError:
         return replace(found, hint="no host can have this name: correct report_host at the replica")
-    words = ["--to", found.address, SEND_PASSWORD, *(["--channel", channel] if channel else [])]
-    command = f"kingbus source candidates {shell_words(words)}"
+    words = [
+        "--to",
+        found.address,
+        SEND_PASSWORD_OPTION,
+        *(["--channel", channel] if channel else []),
+    ]
+    command = f"kingbus source candidates {quote_shell_words(words)}"
     return replace(found, hint=f"if it may have the source's password: {command}")
 
 
@@ -209,7 +228,7 @@ class Candidates:
         with trio.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
                 login = Login(config=config, address=address, password=Secret(password))
-                examined = await until_ready(partial(self.examine, login, context))
+                examined = await examine_until_server_ready(partial(self.examine, login, context))
                 decision, info = examined.decision, examined.report.info
                 if info is not None and (
                     decision.pulls or decision.code in {Code.UNCOMPARED, Code.LOOP}
@@ -228,7 +247,7 @@ class Candidates:
             raise refusal from first.report.failure
         if is_stored:
             _log.warning("the source is not checked: it has not answered yet")
-            return unanswered(chosen)
+            return placeholder_source_info(chosen)
         raise SourceCheckError(
             f"{chosen}: no answer within {CHECK_SECONDS_MAX:.0f} s",
             hint=(
@@ -237,7 +256,9 @@ class Candidates:
             ),
         )
 
-    async def ask_info(self, config: SourceConfig, password: str, address: str = "") -> SourceInfo:
+    async def query_server_info(
+        self, config: SourceConfig, password: str, address: str = ""
+    ) -> SourceInfo:
         """Query the server at `address`, by default the source, without comparing GTID sets.
 
         The address must be stored, or one that an operator has tried to make the source. This takes
@@ -245,23 +266,25 @@ class Candidates:
         """
         address = address or self._records.choice(config).address
         login = Login(config=config, address=address, password=Secret(password), is_trusted=True)
-        seconds = seconds_to_wait(config, CHECK_SECONDS_MAX)
+        seconds = login_timeout_seconds(config, CHECK_SECONDS_MAX)
         with trio.move_on_after(seconds):
             try:
                 info = await self._inquiry.info(login)
             except KingbusError as error:
                 raise SourceCheckError(str(error), hint=error.hint) from error
-            for _, reason in wrong_settings(self._inquiry.known(login), info):
+            for _, reason in list_blocking_settings(self._inquiry.known(login), info):
                 raise SourceCheckError(f"{address}: {reason}")
             return info
         raise SourceCheckError(
             f"{address}: no answer within {seconds:.0f} s", hint=slow_login_hint(seconds)
         )
 
-    async def ask_binlog_size(self, config: SourceConfig, password: str) -> int:
+    async def query_max_binlog_size(self, config: SourceConfig, password: str) -> int:
         """Read the source's max_binlog_size. Return 0 if the source does not answer within 3 s."""
-        with trio.move_on_after(SIZE_SECONDS_MAX), contextlib.suppress(KingbusError):
-            self._inquiry.binlog_size = (await self.ask_info(config, password)).max_binlog_size
+        with trio.move_on_after(BINLOG_SIZE_QUERY_SECONDS_MAX), contextlib.suppress(KingbusError):
+            self._inquiry.binlog_size = (
+                await self.query_server_info(config, password)
+            ).max_binlog_size
             return self._inquiry.binlog_size
         return 0
 
@@ -277,7 +300,7 @@ class Candidates:
             )
             found[login.address] = compared(examined)
 
-        seconds = seconds_to_wait(logins[0].config, ASK_SECONDS_MAX)
+        seconds = login_timeout_seconds(logins[0].config, CANDIDATE_QUERY_SECONDS_MAX)
         with trio.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 for login in logins:
@@ -293,13 +316,13 @@ class Candidates:
             )
             each = found.get(address, late)
             once.setdefault(each.server_uuid or address, each)
-        with trio.move_on_after(SEARCH_SECONDS_MAX):
+        with trio.move_on_after(LAG_LOOKUP_SECONDS_MAX):
             for name, each in once.items():
                 if each.verdict == "behind":
                     once[name] = replace(
                         each, seconds_behind=await self._seconds_behind(each.missing_set)
                     )
-        return ranked(once.values())
+        return rank_for_failover(once.values())
 
     async def _seconds_behind(self, missing: GtidSet) -> int | None:
         """Return a candidate's lag: the seconds from its first missing transaction to the relay's
@@ -309,8 +332,8 @@ class Candidates:
         for uuid, tag, first, _ in missing.runs():
             firsts[uuid, tag] = min(first, firsts.get((uuid, tag), first))
         times = []
-        for (uuid, tag), first in list(firsts.items())[:_ORIGINS_MAX]:
-            stored = await find_stored(self._relay, uuid, tag, first)
+        for (uuid, tag), first in list(firsts.items())[:_LAG_LOOKUP_UUIDS_MAX]:
+            stored = await find_stored_transaction(self._relay, uuid, tag, first)
             if stored is not None:
                 times.append(stored[0].written)
         return max(0, self._relay.state.last_event_time - min(times)) if times else None

@@ -38,8 +38,8 @@ class Code(StrEnum):
     DIFFERS = "differs"
     ABANDONED = "abandoned"
     UNPROVEN = "unproven"
-    PEER = choice.PEER
-    MOVED = choice.MOVED
-    PROMOTED = choice.PROMOTED
-    FAILOVER = choice.FAILOVER
+    PEER = choice.REASON_EQUIVALENT_PEER
+    MOVED = choice.REASON_ADDRESS_MOVED
+    PROMOTED = choice.REASON_PROMOTED
+    FAILOVER = choice.REASON_FAILOVER
     SOURCE = "source"

@@ -17,33 +17,38 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Gtid, query_text, table_id
 from kingbus.binlog.gtid import format_gtid
-from kingbus.binlog.mariadb import COMPLETED_XA, STANDALONE, MariaDBGtid
+from kingbus.binlog.mariadb import FLAG_COMPLETED_XA, FLAG_STANDALONE, MariaDBGtid
 from kingbus.binlog.table_map import TableMap
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import Fingerprint
-from kingbus.rows.layout import COMPRESSED, PARTIAL, ROW_EVENTS, head_of
+from kingbus.rows.layout import (
+    COMPRESSED,
+    PARTIAL_UPDATE_EVENT_TYPE,
+    ROW_EVENTS,
+    parse_row_event_header,
+)
 
 GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
-CONTENT_BYTES_MAX: Final = 64 << 10
+COMPARED_BYTES_MAX: Final = 64 << 10
 """The most bytes of a transaction that are compared."""
 
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
-_INCOMPARABLE_ROW_EVENTS: Final = frozenset({PARTIAL, *COMPRESSED})
+_INCOMPARABLE_ROW_EVENTS: Final = frozenset({PARTIAL_UPDATE_EVENT_TYPE, *COMPRESSED})
 """The row event types whose bytes depend on the server's settings. For these, only the table is
 compared.
 """
 _UNPARSED_EVENTS: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
 )
-_REPLICA_ADDITIONS: Final = re.compile(
+_REPLICA_ADDED_SQL_PATTERN: Final = re.compile(
     rb"/\*.*?\*/|`|\bif (?:not )?exists\b|\bor replace\b", re.DOTALL
 )
 """Matches the parts that a replica may add when it logs a statement: comments, backticks, IF EXISTS
 and OR REPLACE.
 """
-_DML: Final = (b"insert", b"update", b"delete", b"replace")
-_HOUSEKEEPING: Final = (b"flush", b"analyze", b"optimize")
+_DML_KEYWORDS: Final = (b"insert", b"update", b"delete", b"replace")
+_MAINTENANCE_KEYWORDS: Final = (b"flush", b"analyze", b"optimize")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +69,7 @@ class Change:
     def is_housekeeping(self) -> bool:
         """Whether the change touches no application table, like a FLUSH or a heartbeat."""
         if self.kind == _STATEMENT:
-            return self.data.startswith(_HOUSEKEEPING)
+            return self.data.startswith(_MAINTENANCE_KEYWORDS)
         return self.table.startswith(b"mysql.") or b"heartbeat" in self.table.partition(b".")[2]
 
 
@@ -128,13 +133,13 @@ class SampleReader:
         self._event = gtid_event
         # Remember the server's release series, because versions differ in the unused bits of a row
         # image.
-        self._series = ".".join(map(str, version_of(server_version).series)).encode()
+        self._series = ".".join(map(str, parse_server_version(server_version).series)).encode()
         self._changes: list[Change] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
-        self._room = CONTENT_BYTES_MAX
+        self._room = COMPARED_BYTES_MAX
         self._is_whole = False
         self._has_begun = gtid_event[4] == EventType.GTID_MARIADB and not (
-            MariaDBGtid.decode(gtid_event).flags & (STANDALONE | COMPLETED_XA)
+            MariaDBGtid.decode(gtid_event).flags & (FLAG_STANDALONE | FLAG_COMPLETED_XA)
         )
 
     @property
@@ -148,11 +153,11 @@ class SampleReader:
         type_, time = event[4], int.from_bytes(event[:4], "little")
         try:
             if type_ == EventType.QUERY:
-                self._query(query_text(event, crc_bytes=0), time)
+                self._add_query_event(query_text(event, crc_bytes=0), time)
             elif type_ == EventType.TABLE_MAP:
-                self._tables[table_id(event)] = _table_of(event)
+                self._tables[table_id(event)] = _parse_table_map(event)
             elif type_ in ROW_EVENTS:
-                self._rows(event, time)
+                self._add_rows_event(event, time)
             elif type_ in _UNPARSED_EVENTS:
                 self._changes.append(Change(kind=_UNREADABLE, time=0))
                 return False
@@ -163,42 +168,42 @@ class SampleReader:
             # unreadable event must not stop it.
             self._changes.append(Change(kind=_UNREADABLE, time=0))
             return False
-        self._room -= min(len(event), CONTENT_BYTES_MAX // 8)
+        self._room -= min(len(event), COMPARED_BYTES_MAX // 8)
         return not self._is_whole and self._room > 0
 
-    def _query(self, text: bytes, time: int) -> None:
+    def _add_query_event(self, text: bytes, time: int) -> None:
         kind = classify_query(text)
         if kind == EventClass.BEGIN:
             self._has_begun = True
             return
         self._is_whole = kind == EventClass.END or not self._has_begun
-        words = _REPLICA_ADDITIONS.sub(b"", text[:CONTENT_BYTES_MAX].lower()).split()
+        words = _REPLICA_ADDED_SQL_PATTERN.sub(b"", text[:COMPARED_BYTES_MAX].lower()).split()
         if kind == EventClass.END or (self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])):
             return
         # Servers of different versions reword statements other than DML, so compare only their
         # first three words.
-        same = words if text[:8].lower().startswith(_DML) else words[:3]
+        same = words if text[:8].lower().startswith(_DML_KEYWORDS) else words[:3]
         self._changes.append(Change(kind=_STATEMENT, time=time, data=b" ".join(same)))
 
-    def _rows(self, event: bytes, time: int) -> None:
+    def _add_rows_event(self, event: bytes, time: int) -> None:
         kind = ROW_EVENTS[event[4]]
         table, columns = self._tables[table_id(event)]
         change = Change(kind=kind, time=time, table=table)
         if event[4] not in _INCOMPARABLE_ROW_EVENTS:
-            _, bitmaps = head_of(event)
+            _, bitmaps = parse_row_event_header(event)
             at, end = bitmaps.start, bitmaps.stop
             form = b" ".join((self._series, columns, event[at:end]))
-            change = replace(change, form=form, data=event[end : end + CONTENT_BYTES_MAX])
+            change = replace(change, form=form, data=event[end : end + COMPARED_BYTES_MAX])
         last = self._changes[-1] if self._changes else None
         if last is None or (last.kind, last.table) != (kind, table):
             self._changes.append(change)
         elif last.form != change.form:
             self._changes[-1] = replace(last, form=b"", data=b"")
         else:
-            self._changes[-1] = replace(last, data=(last.data + change.data)[:CONTENT_BYTES_MAX])
+            self._changes[-1] = replace(last, data=(last.data + change.data)[:COMPARED_BYTES_MAX])
 
 
-def _table_of(event: bytes) -> tuple[bytes, bytes]:
+def _parse_table_map(event: bytes) -> tuple[bytes, bytes]:
     """Return the table name in a TABLE_MAP event, and the bytes of its column types and their
     metadata.
     """
@@ -231,7 +236,9 @@ def is_different_transaction(
             return True
         if (ours.kind, ours.table) != (theirs.kind, theirs.table):
             return True
-        if ours.form == theirs.form and _differ(ours.data, theirs.data, is_whole=is_whole):
+        if ours.form == theirs.form and _do_row_bytes_differ(
+            ours.data, theirs.data, is_whole=is_whole
+        ):
             return True
     # After CREATE TABLE ... SELECT, one server may log rows and the other none, so the counts may
     # differ.
@@ -239,13 +246,13 @@ def is_different_transaction(
     return is_whole and not has_statement and len(stored.changes) != len(found.changes)
 
 
-def _differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
+def _do_row_bytes_differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
     return one != other if is_whole else not (one.startswith(other) or other.startswith(one))
 
 
-def fingerprint_of(sample: TransactionSample) -> Fingerprint:
-    """Reduce a transaction to the hashes and times that `has_fingerprint` needs. The result holds
-    none of the user's data.
+def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
+    """Reduce a transaction to the hashes and times that `matches_fingerprint` needs. The result
+    holds none of the user's data.
     """
     if not sample.changes:
         return Fingerprint(event=sample.event)
@@ -257,11 +264,11 @@ def fingerprint_of(sample: TransactionSample) -> Fingerprint:
     return Fingerprint(event=sample.event, time=first.time, form=form, data=data)
 
 
-def has_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
+def matches_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
     """Return whether a server's transaction demonstrably matches the fingerprint `known`."""
     if (committed := TransactionSample(event=known.event).committed) and found.committed:
         return committed == found.committed
-    theirs = fingerprint_of(found)
+    theirs = compute_fingerprint(found)
     # Rows that were logged in another encoding can be recognized only by their time.
     return theirs.time == known.time > 0 and (
         theirs.form != known.form or theirs.data == known.data

@@ -16,24 +16,24 @@ from kingbus.servers.server_info import SourceInfo
 
 _log = log.get_logger("receiver")
 
-HEAD_START_SECONDS: Final = 0.2
+LOGIN_HEAD_START_SECONDS: Final = 0.2
 """How long a new login at the source is tried alone, before one of the connections opened in
 advance is tried in parallel.
 """
 PING_SECONDS_MAX: Final = 1.0
 """How long to wait for a spare connection's pending ping after the login has failed."""
-FULL_SECONDS: Final = 3.0
+MAX_CONNECTIONS_RETRY_SECONDS: Final = 3.0
 """How long the login is repeated at a source that has no free connection."""
-FULL_PAUSE_SECONDS: Final = 0.02
+LOGIN_RETRY_PAUSE_SECONDS: Final = 0.02
 """The pause between logins at a source that has no free connection. Every rejected client occupies
 the reserved connection for a moment, so the relay may need many attempts to get it.
 """
 
 ConnectionWithInfo: TypeAlias = tuple[SourceConnection, SourceInfo]
-TakeSpare: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
+SpareConnectionGetter: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
 
 
-class Fallback:
+class SpareConnectionFallback:
     """Opens a connection to the source by racing a new login against a spare connection.
 
     The callback `ask` queries a connection's server, and closes the connection if that fails.
@@ -43,7 +43,7 @@ class Fallback:
         self,
         *,
         log_in: Callable[[], Awaitable[SourceConnection]],
-        take_spare: TakeSpare,
+        take_spare: SpareConnectionGetter,
         ask: Callable[[SourceConnection], Awaitable[ConnectionWithInfo]],
     ) -> None:
         self._log_in = log_in
@@ -56,7 +56,7 @@ class Fallback:
 
     async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:
         """Log in, and repeat that for a while if the source has no free connection."""
-        give_up_at = trio.current_time() + FULL_SECONDS
+        give_up_at = trio.current_time() + MAX_CONNECTIONS_RETRY_SECONDS
         while True:
             try:
                 return await self._log_in()
@@ -65,7 +65,7 @@ class Fallback:
                     raise
             self.is_short = True
             head_start.cancel()
-            await trio.sleep(FULL_PAUSE_SECONDS)
+            await trio.sleep(LOGIN_RETRY_PAUSE_SECONDS)
 
     async def open(self) -> ConnectionWithInfo:
         """Return the connection that answers first, new or spare. Raises the login's error if
@@ -73,9 +73,9 @@ class Fallback:
         """
         opened: list[ConnectionWithInfo] = []
         failures: list[KingbusError] = []
-        head_start, taking = trio.move_on_after(HEAD_START_SECONDS), trio.CancelScope()
+        head_start, taking = trio.move_on_after(LOGIN_HEAD_START_SECONDS), trio.CancelScope()
 
-        async def by_spare() -> None:
+        async def try_spare_connection() -> None:
             spare = None
             with head_start:
                 await trio.sleep_forever()
@@ -91,7 +91,7 @@ class Fallback:
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(by_spare)
+                nursery.start_soon(try_spare_connection)
                 try:
                     opened.append(await self._ask(await self._log_in_when_free(head_start)))
                     nursery.cancel_scope.cancel()

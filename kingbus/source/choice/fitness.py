@@ -14,23 +14,23 @@ from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 from kingbus.api_types import CandidateData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 from kingbus.servers.facts import Facts
 from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTE
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.identity import identity_of
-from kingbus.state.instances import PRIORITY_DEFAULT, SEEDING, SOURCE, Instance
-from kingbus.state.suspects import LEFT_OUT, UNEXAMINED
+from kingbus.state.identity import derive_server_identity
+from kingbus.state.instances import PRIORITY_DEFAULT, ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.suspects import SKIPPED_TRANSACTIONS_REASON, UNEXAMINED_RESTART_WARNING
 from kingbus.texts import (
-    add_command,
-    plain,
-    reseeded_command,
-    seed_command,
-    shell_word,
-    verify_command,
+    escape_and_truncate,
+    instance_add_command,
+    instance_seed_command,
+    instance_verify_command,
+    quote_shell_word,
+    source_reseeded_command,
 )
 
-CLOSE_SECONDS: Final = 2
+CAUGHT_UP_LAG_SECONDS: Final = 2
 """A replica that lags no more than this has caught up."""
 
 Verdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
@@ -68,7 +68,7 @@ class Flaw(StrEnum):
     STOPPED = "stopped"
 
 
-_MARKS: Final = frozenset({Flaw.SUSPECT, Flaw.RESTORED})
+_DATA_UNCERTAINTY_FLAWS: Final = frozenset({Flaw.SUSPECT, Flaw.RESTORED})
 
 
 class Obstacle(NamedTuple):
@@ -143,23 +143,23 @@ def judge(
         found = replace(found, priority=entry.priority)
     links: list[ReplicaStatus] = []
     identity = facts.uuid if facts else found.server_uuid.lower()
-    obstacles = [] if entry is None else list(recorded_obstacles(entry, identity))
+    obstacles = [] if entry is None else list(list_recorded_obstacles(entry, identity))
     if facts is not None:
         found = replace(found, version=facts.version)
-        links = [link for link in facts.links if leads_to(link, ours)]
+        links = [link for link in facts.links if channel_connects_to(link, ours)]
         obstacles += [
-            *_server_obstacles(facts),
-            *_data_obstacles(facts, links),
-            *_channel_obstacles(facts, links),
+            *_list_server_setup_obstacles(facts),
+            *_list_missing_data_obstacles(facts, links),
+            *_list_replication_obstacles(facts, links),
         ]
-    if entry is not None and entry.role == SOURCE:
+    if entry is not None and entry.role == ROLE_SOURCE:
         return replace(found, verdict="source")
     # List a possible loss of rows last, because its cause, such as a replication filter, has to be
     # removed first.
-    obstacles.sort(key=lambda each: each.flaw in _MARKS)
+    obstacles.sort(key=lambda each: each.flaw in _DATA_UNCERTAINTY_FLAWS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
-        if flaw not in waived and not (is_refused and flaw in _MARKS):
+        if flaw not in waived and not (is_refused and flaw in _DATA_UNCERTAINTY_FLAWS):
             return replace(found, verdict="unfit", code=flaw.value, reason=reason, hint=hint)
     if decision is not None and not decision.is_promotable:
         return found
@@ -173,17 +173,17 @@ def judge(
         # Treat a lag of 0 as unknown, because a disconnected replica reports 0 however far behind
         # it is.
         lag = lag or None
-    is_close = is_fed and lag is not None and lag <= CLOSE_SECONDS
+    is_close = is_fed and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
-        found = replace(found, reason=f"{address} is writable", hint=add_command(address))
+        found = replace(found, reason=f"{address} is writable", hint=instance_add_command(address))
     if not is_fed and (stuck := [link.address for link in links if link.cannot_connect]):
         found = replace(found, reason=f"{address} cannot connect to {stuck[0]}")
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
 
 
-def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
+def rank_for_failover(judgements: Iterable[Judgement]) -> list[Judgement]:
     """Sort servers for a failover: the source first, then the best successor. Equal servers keep
     their order.
 
@@ -199,62 +199,74 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
     def rank(each: Judgement) -> tuple[int, ...]:
         if not each.is_promotable:
             return (VERDICTS.index(each.verdict),)
-        group, older = VERDICTS.index("ready"), len(_older_servers(each.version, versions))
+        group, older = (
+            VERDICTS.index("ready"),
+            len(_list_older_version_servers(each.version, versions)),
+        )
         if each.verdict == "ready":
             return group, -each.priority, older
         seconds = each.seconds_behind or 0
-        lag = max(seconds, CLOSE_SECONDS), -each.priority, seconds, each.missing
+        lag = max(seconds, CAUGHT_UP_LAG_SECONDS), -each.priority, seconds, each.missing
         return group, -lowest_ready, older, *lag
 
-    def warned(each: Judgement) -> Judgement:
+    def add_version_warning(each: Judgement) -> Judgement:
         warning = newer_version_warning(versions, each.address, each.version)
         if not each.is_promotable or warning in each.reason:
             return each
         return replace(each, reason="; ".join(filter(None, (warning, each.reason))))
 
-    return [warned(each) for each in sorted(found, key=rank)]
+    return [add_version_warning(each) for each in sorted(found, key=rank)]
 
 
 def newer_version_warning(versions: Mapping[str, str], address: str, version: str) -> str:
     """Return a warning if the server runs a later release than some of the servers in `versions`,
     or else "".
     """
-    if not (older := _older_servers(version, versions)):
+    if not (older := _list_older_version_servers(version, versions)):
         return ""
     others = ", ".join(f"{each} ({versions[each]})" for each in older)
     return f"{address} ({version}) is newer than {others}, which may fail to apply its changes"
 
 
-def _older_servers(version: str, versions: Mapping[str, str]) -> list[str]:
-    own = version_of(version).series
-    return [address for address, other in versions.items() if () < version_of(other).series < own]
+def _list_older_version_servers(version: str, versions: Mapping[str, str]) -> list[str]:
+    own = parse_server_version(version).series
+    return [
+        address
+        for address, other in versions.items()
+        if () < parse_server_version(other).series < own
+    ]
 
 
-def leads_to(link: ReplicaStatus, names: frozenset[str]) -> bool:
+def channel_connects_to(link: ReplicaStatus, names: frozenset[str]) -> bool:
     """Return whether a replication channel's source has one of the addresses or identities in
     `names`.
     """
-    return not names.isdisjoint((link.address, link.source_uuid, identity_of("", link.source_id)))
+    return not names.isdisjoint(
+        (link.address, link.source_uuid, derive_server_identity("", link.source_id))
+    )
 
 
 def named(filters: Mapping[str, str]) -> str:
     """Format binary log filters as they appear in a configuration file."""
-    return plain(", ".join(f"{name}={value}" for name, value in filters.items()), 300)
+    return escape_and_truncate(", ".join(f"{name}={value}" for name, value in filters.items()), 300)
 
 
 # The obstacles to a promotion, the lasting ones first -------------------------------------------
 
 
-def recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
+def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
     """Yield the obstacles to a promotion that follow from the cluster's record of the server, such
     as an unfinished copy.
 
     `identity` is that of the server now at the recorded address, or "" if unknown.
     """
     address = entry.address
-    adopt = f"if it has all data: {add_command(address)}; otherwise: {seed_command(address)}"
-    if entry.role == SEEDING:
-        hint = f"if that was interrupted: {seed_command(address)}"
+    adopt = (
+        f"if it has all data: {instance_add_command(address)}; "
+        f"otherwise: {instance_seed_command(address)}"
+    )
+    if entry.role == ROLE_SEEDING:
+        hint = f"if that was interrupted: {instance_seed_command(address)}"
         yield Obstacle(Flaw.INCOMPLETE, f"{address} is being seeded", hint)
     if identity and entry.identity not in {"", identity}:
         reason = f"{address} is another server now: {identity}, not {entry.identity}"
@@ -262,37 +274,42 @@ def recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle
     if entry.is_wiped:
         yield Obstacle(Flaw.INCOMPLETE, f"{address} has been wiped since it was recorded", adopt)
     if entry.doubt:
-        yield suspect_obstacle(entry)
+        yield describe_possible_row_loss(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
-        hint = f"kingbus source rejoin {shell_word(address)} --as USER"
+        hint = f"kingbus source rejoin {quote_shell_word(address)} --as USER"
         yield Obstacle(Flaw.NO_REPLICA, reason, hint)
     if not entry.may_promote:
         reason = f"{address} is not recorded as a candidate, or was added with --no-promote"
-        yield Obstacle(Flaw.NOT_PERMITTED, reason, f"to allow it: {add_command(address)}")
+        yield Obstacle(Flaw.NOT_PERMITTED, reason, f"to allow it: {instance_add_command(address)}")
 
 
 def rebuild_command(entry: Instance) -> str:
     """Return the command that replaces a server's data. MariaDB needs a program that copies."""
     is_mariadb = entry.identity.startswith("mariadb")
-    return seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
+    return instance_seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
 
 
-def suspect_obstacle(entry: Instance) -> Obstacle:
+def describe_possible_row_loss(entry: Instance) -> Obstacle:
     """Build the obstacle for a server that is not promoted because it may have lost rows. The hint
     lists the commands that clear this state.
     """
     address = entry.address
-    hint = f"compare its rows: {verify_command(address)}; or rebuild it: {rebuild_command(entry)}"
+    hint = (
+        f"compare its rows: {instance_verify_command(address)}; "
+        f"or rebuild it: {rebuild_command(entry)}"
+    )
     if entry.identity:
-        hint += f"; or accept its rows as they are: {reseeded_command(entry.identity)}"
-    if entry.doubt == UNEXAMINED:
-        return Obstacle(Flaw.SUSPECT, f"{address} may be suspect: {UNEXAMINED}", hint)
-    flaw = Flaw.RESTORED if entry.suspect == LEFT_OUT else Flaw.SUSPECT
+        hint += f"; or accept its rows as they are: {source_reseeded_command(entry.identity)}"
+    if entry.doubt == UNEXAMINED_RESTART_WARNING:
+        return Obstacle(
+            Flaw.SUSPECT, f"{address} may be suspect: {UNEXAMINED_RESTART_WARNING}", hint
+        )
+    flaw = Flaw.RESTORED if entry.suspect == SKIPPED_TRANSACTIONS_REASON else Flaw.SUSPECT
     return Obstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
 
 
-def _server_obstacles(facts: Facts) -> Iterator[Obstacle]:
+def _list_server_setup_obstacles(facts: Facts) -> Iterator[Obstacle]:
     address, by_hand = facts.address, "fail over to it without --promote"
     if facts.is_in_group:
         reason = f"{address} belongs to a group, which chooses its own primary"
@@ -324,17 +341,21 @@ def unlogged(facts: Facts) -> Obstacle:
     )
 
 
-def _data_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
+def _list_missing_data_obstacles(
+    facts: Facts, links: Sequence[ReplicaStatus]
+) -> Iterator[Obstacle]:
     address = facts.address
-    rebuild = f"promote another server, or remove that setting and run: {seed_command(address)}"
+    rebuild = (
+        f"promote another server, or remove that setting and run: {instance_seed_command(address)}"
+    )
     if filters := [each for link in links for each in link.filters] or facts.filters:
-        listed = plain(", ".join(filters), 300)
+        listed = escape_and_truncate(", ".join(filters), 300)
         reason = f"{address} has every GTID, but not every row: it replicates with {listed}"
         yield Obstacle(Flaw.FILTERS, reason, rebuild)
     if facts.loading:
         yield Obstacle(Flaw.INCOMPLETE, f"at {address} {facts.loading}", "wait until that ends")
     if facts.skips:
-        listed = plain(", ".join(facts.skips), 300)
+        listed = escape_and_truncate(", ".join(facts.skips), 300)
         reason = f"{address} may have skipped changes: it replicates with {listed}"
         yield Obstacle(Flaw.SKIPS, reason, rebuild)
     if facts.binlog_filters:
@@ -346,10 +367,10 @@ def _data_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Ob
         )
 
 
-def _channel_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
+def _list_replication_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
     address, dialect = facts.address, facts.dialect
     for link in links:
-        if link.delay > CLOSE_SECONDS:
+        if link.delay > CAUGHT_UP_LAG_SECONDS:
             lift = "; ".join(dialect.remove_delay_statements(link.name))
             hint = f"promote another server, or lift the delay there: {lift}"
             yield Obstacle(Flaw.DELAYED, f"{address} applies with a delay of {link.delay} s", hint)
@@ -361,15 +382,15 @@ def _channel_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator
         yield Obstacle(Flaw.BLOCKED, reason, "see SHOW PROCESSLIST there")
     if not links:
         reason = f"{address} replicates neither from the relay nor from the source"
-        yield Obstacle(Flaw.STOPPED, reason, add_command(address))
+        yield Obstacle(Flaw.STOPPED, reason, instance_add_command(address))
     # A channel that reconnects counts as running: its node or the source may have just died.
     is_running = any(e.applies and e.receives != "No" and not e.is_login_refused for e in links)
     for link in links:
         if is_running and not link.apply_error:
             continue
-        hint = f"run there: {dialect.on_channel(dialect.start, link.name)}"
+        hint = f"run there: {dialect.statement_for_channel(dialect.start, link.name)}"
         if error := link.apply_error or link.receive_error:
-            hint = f"fix the cause and {hint}; or rebuild it: {seed_command(address)}"
+            hint = f"fix the cause and {hint}; or rebuild it: {instance_seed_command(address)}"
         # Cut the failed statement from the error text, because it may contain a password.
         error = replace(error, text=error.text.partition(" Query:")[0])
         why = error or f"its {'receiver' if link.applies else 'applier'} is stopped"

@@ -24,19 +24,23 @@ from kingbus.binlog.mariadb_order import without
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, Secret, SecretError
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret, Secret, SecretError
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
 from kingbus.servers.errors import (
-    TOO_MANY_CONNECTIONS,
+    ER_TOO_MANY_CONNECTIONS,
     ServerError,
     SourceBusyError,
     SourceDownError,
     SourceUnfitError,
     SourceUnreachableError,
 )
-from kingbus.servers.group import candidates_of
-from kingbus.servers.server_info import ANSWER_SECONDS, POSITION, SourceInfo
-from kingbus.servers.session_plan import config_problem, mode_change_problem, unfit_flavor
+from kingbus.servers.group import candidate_source_addresses
+from kingbus.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS, POSITION_MODE, SourceInfo
+from kingbus.servers.session_plan import (
+    flavor_mismatch_problem,
+    mode_change_problem,
+    source_config_problem,
+)
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
@@ -46,31 +50,35 @@ from kingbus.source.choice.decision import (
     StoredState,
     decide,
 )
-from kingbus.source.choice.fallback import ConnectionWithInfo, Fallback, TakeSpare
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.flavors.mariadb import with_applied
-from kingbus.source.choice.mode_change import check_change
+from kingbus.source.choice.fallback import (
+    ConnectionWithInfo,
+    SpareConnectionFallback,
+    SpareConnectionGetter,
+)
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
+from kingbus.source.choice.mode_change import check_switch_to_gtid_mode
 from kingbus.source.choice.proof import HistoryComparer
 from kingbus.source.choice.records import SourceRecords
-from kingbus.state.choice import decoded
-from kingbus.state.identity import identity_of
+from kingbus.state.choice import decode_optional_gtid_set
+from kingbus.state.identity import derive_server_identity
 
-LAG_TRIES: Final = 3
+LAGGING_SERVER_ATTEMPTS: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
 """The pause before a server that seems to lag is queried again. A source sends a transaction a
 moment before its gtid_executed shows it.
 """
-EXTRA_PORT_SECONDS: Final = 1.0
+EXTRA_PORT_TIMEOUT_SECONDS: Final = 1.0
 """The timeout for a login at the source's `extra_port`, which a firewall may block. The ordinary
 port is tried afterwards.
 """
 REACH_TRIES: Final = 24
 """The most connections that are opened to reach the same server again through a load balancer."""
-MEMBERS_SECONDS_MAX: Final = 1.0
+REPLICA_LIST_WAIT_SECONDS_MAX: Final = 1.0
 """How long to wait for the cluster's nodes to list their connected replicas. If they do not answer
 in time, the cached list is used.
 """
-_MAY_CATCH_UP: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
+_LAGGING_DECISION_CODES: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
 
 
 class Identity(Protocol):
@@ -111,7 +119,7 @@ class Login:
     """Errant transactions that an operator accepts with this request."""
     is_trusted: bool = False
     """Whether the server may be sent the password even if `config` does not list its address."""
-    fallback: Fallback | None = None
+    fallback: SpareConnectionFallback | None = None
     """If set, this object opens the connections, and may use a spare connection instead of a new
     login.
     """
@@ -152,9 +160,9 @@ async def _release_reserved_connection(connection: SourceConnection) -> int:
     lets the dump bypass a thread pool.
     """
     try:
-        if await connection.is_over_limit():
+        if await connection.exceeds_max_connections():
             raise SourceBusyError(
-                f"{connection.address}: Too many connections", TOO_MANY_CONNECTIONS
+                f"{connection.address}: Too many connections", ER_TOO_MANY_CONNECTIONS
             )
         return await connection.extra_port()
     except BaseException:
@@ -162,7 +170,9 @@ async def _release_reserved_connection(connection: SourceConnection) -> int:
         raise
 
 
-async def until_ready(examine: Callable[[], Awaitable[ExaminationResult]]) -> ExaminationResult:
+async def examine_until_server_ready(
+    examine: Callable[[], Awaitable[ExaminationResult]],
+) -> ExaminationResult:
     """Repeat `examine` while the decision is to wait, since another server behind the same address
     may be ready.
 
@@ -220,7 +230,7 @@ class Inquiry:
         self._extra_ports: dict[str, int] = {}
         """The source's port that bypasses its thread pool, as of this node's last login there."""
 
-    def note_size(self, variables: Mapping[str, str]) -> None:
+    def remember_max_binlog_size(self, variables: Mapping[str, str]) -> None:
         """Remember max_binlog_size, if it is among the source's variables."""
         size = variables.get("max_binlog_size", "")
         if size.isdecimal():
@@ -233,10 +243,12 @@ class Inquiry:
         transactions that were given up.
         """
         state = self._relay.state
-        giving_up = GtidSet() if state.choice is None else decoded(state.choice.giving_up)
+        giving_up = (
+            GtidSet() if state.choice is None else decode_optional_gtid_set(state.choice.giving_up)
+        )
         return state.executed.subtract(state.given_up).subtract(giving_up)
 
-    def _needs(self) -> tuple[GtidSet, Position | None]:
+    def _required_gtids_and_position(self) -> tuple[GtidSet, Position | None]:
         """Return the GTIDs that a source must have and, for MariaDB, the corresponding GTID
         position.
         """
@@ -254,7 +266,7 @@ class Inquiry:
         `needs` should be taken before the server is queried. Otherwise even the source may seem to
         lack transactions that arrived in between.
         """
-        needed, position = needs or self._needs()
+        needed, position = needs or self._required_gtids_and_position()
         state, config = self._relay.state, login.config
         choice = self._records.choice(config)
         drops_files = bool(state.accepted_gap) and not state.gap_keeps_files
@@ -265,10 +277,10 @@ class Inquiry:
             executed=state.executed.copy(),
             needed=needed,
             position=position,
-            accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
+            accepted=decode_optional_gtid_set(choice.accepted).union(login.accepted or GtidSet()),
             before_start=state.before_start,
             purged=state.accepted_gap.union(state.executed if drops_files else state.purged),
-            live_domains=self._live_domains(),
+            live_domains=self._undeleted_gtid_domains(),
             is_empty=state.is_empty,
             flavor=state.flavor,
             differing=self._records.differing(),
@@ -276,11 +288,13 @@ class Inquiry:
             own_uuid=self._identity.server_uuid_of(config),
         )
 
-    def _live_domains(self) -> frozenset[int]:
+    def _undeleted_gtid_domains(self) -> frozenset[int]:
         state = self._relay.state
         if state.flavor != MARIADB or not state.files:
             return frozenset()
-        newest = state.executed.subtract(decoded(state.previous_gtids(state.files[-1])))
+        newest = state.executed.subtract(
+            decode_optional_gtid_set(state.previous_gtids(state.files[-1]))
+        )
         return frozenset(Position.of(newest.union(state.before_start)).last)
 
     @property
@@ -294,9 +308,13 @@ class Inquiry:
         """
         state = self._relay.state
         is_user = state.source_config is not None and state.source_config.user == config.user
-        return is_user and state.source is not None and self._password(config).reveal() == password
+        return (
+            is_user
+            and state.source is not None
+            and self._decrypt_source_password(config).reveal() == password
+        )
 
-    def _password(self, config: SourceConfig) -> Secret:
+    def _decrypt_source_password(self, config: SourceConfig) -> Secret:
         """Decrypt and return the currently stored password. Raises SourceUnreachableError or
         SourceUnfitError.
         """
@@ -311,7 +329,7 @@ class Inquiry:
         if secret is None:
             raise SourceUnreachableError("this node does not have the cluster key yet")
         try:
-            return Secret(secret.open(config.password, SOURCE_PASSWORD))
+            return Secret(secret.open(config.password, SOURCE_PASSWORD_PURPOSE))
         except SecretError as error:
             raise SourceUnfitError(f"the stored password cannot be read: {error}") from error
 
@@ -325,17 +343,19 @@ class Inquiry:
             self._connect,
             login.address,
             user=config.user,
-            password=self._password(config) if login.password is None else login.password,
+            password=self._decrypt_source_password(config)
+            if login.password is None
+            else login.password,
             tls=config.tls,
-            is_trusted=login.is_trusted or self._is_stored(login),
+            is_trusted=login.is_trusted or self._is_trusted_address(login),
             compression=config.compression,
-            seconds=config.connect_timeout or ANSWER_SECONDS,
+            seconds=config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS,
         )
         connection = None
         if login.is_for_dump and (port := self._extra_ports.get(login.address)):
             # Try the extra port first, because commits that wait for this dump may block every
             # worker of the source's thread pool.
-            with trio.move_on_after(EXTRA_PORT_SECONDS), suppress(ServerError):
+            with trio.move_on_after(EXTRA_PORT_TIMEOUT_SECONDS), suppress(ServerError):
                 connection = await log_in(port=port)
         try:
             connection = connection or await log_in()
@@ -350,7 +370,7 @@ class Inquiry:
             self.down_since = None
         return connection
 
-    def _is_stored(self, login: Login) -> bool:
+    def _is_trusted_address(self, login: Login) -> bool:
         """Return whether the address is stored in the relay's state, and so may be sent the
         password.
 
@@ -359,7 +379,7 @@ class Inquiry:
         """
         config = login.config
         return (
-            login.address in candidates_of(config, self._relay.state.source)
+            login.address in candidate_source_addresses(config, self._relay.state.source)
             or login.address == self._records.choice(config).address
             or any(each.address == login.address for each in self._records.instances())
         )
@@ -372,13 +392,15 @@ class Inquiry:
             return await login.fallback.open()
         return await self.ask(login, await self.connect(login))
 
-    def with_spares(self, login: Login, take: TakeSpare) -> Login:
+    def add_spare_connection_fallback(self, login: Login, take: SpareConnectionGetter) -> Login:
         """Return a copy of `login` for a semi-sync binlog dump. If a new login fails or hangs, the
         copy falls back to a connection that was opened in advance.
         """
         login = replace(login, is_for_dump=True)
         log_in, ask = partial(self.connect, login), partial(self.ask, login)
-        return replace(login, fallback=Fallback(log_in=log_in, take_spare=take, ask=ask))
+        return replace(
+            login, fallback=SpareConnectionFallback(log_in=log_in, take_spare=take, ask=ask)
+        )
 
     async def ask(self, login: Login, connection: SourceConnection) -> ConnectionWithInfo:
         """Ask the server about itself. Closes the connection if that fails."""
@@ -391,14 +413,16 @@ class Inquiry:
         except BaseException:
             connection.close()
             raise
-        if info.is_galera and login.config.mode == POSITION:
+        if info.is_galera and login.config.mode == POSITION_MODE:
             # Identify a Galera node by its server id alone. Otherwise a new host name would make it
             # look like another source, to which a relay without GTIDs cannot switch.
-            info = replace(info, server_uuid=identity_of("", info.server_id))
-        return connection, self._with_applied(info)
+            info = replace(info, server_uuid=derive_server_identity("", info.server_id))
+        return connection, self._include_applied_gtids(info)
 
-    def _with_applied(self, info: SourceInfo) -> SourceInfo:
-        return with_applied(info, self._relay.state.executed, self._relay.state.source)
+    def _include_applied_gtids(self, info: SourceInfo) -> SourceInfo:
+        return include_unlogged_applied_gtids(
+            info, self._relay.state.executed, self._relay.state.source
+        )
 
     async def reach(self, login: Login, info: SourceInfo) -> tuple[SourceConnection, SourceInfo]:
         """Connect to the very server that `info` describes, and return its present info too.
@@ -441,13 +465,13 @@ class Inquiry:
         catch up. With `registers`, the user's replication privilege is checked, which briefly puts
         the relay into the server's list of replicas.
         """
-        examined, connection = await self._examine(
+        examined, connection = await self._query_and_decide(
             login, context, compare_seconds=compare_seconds, waits=waits, registers=registers
         )
         assert connection is None
         return examined
 
-    async def for_dump(
+    async def examine_and_connect_for_dump(
         self, login: Login, context: Callable[[], Context]
     ) -> tuple[ExaminationResult, SourceConnection | None]:
         """Decide whether to pull from a server. Return the decision and, if it is to pull, the
@@ -457,13 +481,13 @@ class Inquiry:
 
         async def examine() -> ExaminationResult:
             nonlocal kept
-            examined, kept = await self._examine(login, context, keeps=True)
+            examined, kept = await self._query_and_decide(login, context, keeps=True)
             return examined
 
-        examined = await until_ready(examine)
+        examined = await examine_until_server_ready(examine)
         return examined, kept
 
-    async def _examine(
+    async def _query_and_decide(
         self,
         login: Login,
         context: Callable[[], Context],
@@ -473,9 +497,9 @@ class Inquiry:
         registers: bool = False,
         keeps: bool = False,
     ) -> tuple[ExaminationResult, SourceConnection | None]:
-        needs = self._needs()
+        needs = self._required_gtids_and_position()
 
-        def decided(report: ServerReport) -> ExaminationResult:
+        def decide_from_report(report: ServerReport) -> ExaminationResult:
             known = self.known(login, needs)
             return ExaminationResult(
                 known=known, report=report, decision=decide(known, report, context())
@@ -485,37 +509,47 @@ class Inquiry:
         info: SourceInfo | None = None
         try:
             state, config = self._relay.state, login.config
-            if reason := config_problem(config) or unfit_flavor(state.flavor, config):
+            if reason := source_config_problem(config) or flavor_mismatch_problem(
+                state.flavor, config
+            ):
                 raise SourceUnfitError(reason)
             connection, info = await self.open(login)
-            info = replace(info, replication=await connection.replication(self._file_names()))
-            found = decided(await self._report(info))
-            for _ in range(LAG_TRIES - 1 if waits else 0):
+            info = replace(
+                info, replication=await connection.replication(self._newest_binlog_file_names())
+            )
+            found = decide_from_report(await self._build_server_report(info))
+            for _ in range(LAGGING_SERVER_ATTEMPTS - 1 if waits else 0):
                 if not self._may_catch_up(found, context()):
                     break
                 await trio.sleep(LAG_PAUSE_SECONDS)
                 executed, purged, owned = await connection.gtid_sets()
                 info = replace(info, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
-                info = self._with_applied(info)
-                found = decided(await self._report(info))
+                info = self._include_applied_gtids(info)
+                found = decide_from_report(await self._build_server_report(info))
             if found.decision.pulls or found.decision.code == Code.UNCOMPARED:
                 await self._check_login(login, info, connection, registers=registers)
             if found.decision.code == Code.UNCOMPARED:
                 unused, connection = connection, None
                 self.comparing += keeps
                 try:
-                    proof = await self._proof(login, found.known, info, unused, compare_seconds)
+                    proof = await self._compare_transactions(
+                        login, found.known, info, unused, compare_seconds
+                    )
                 finally:
                     self.comparing -= keeps
                 if keeps and proof is not None and not proof.has_fault:
                     connection, info = await self.reach(login, info)
-                found = decided(replace(await self._report(info), proof=proof))
+                found = decide_from_report(
+                    replace(await self._build_server_report(info), proof=proof)
+                )
             if keeps and found.decision.pulls:
                 kept, connection = connection, None
                 return found, kept
             return found, None
         except KingbusError as error:
-            return decided(ServerReport(address=login.address, info=info, failure=error)), None
+            return decide_from_report(
+                ServerReport(address=login.address, info=info, failure=error)
+            ), None
         finally:
             if connection is not None:
                 connection.close()
@@ -526,10 +560,10 @@ class Inquiry:
         """
         if found.decision.code == Code.UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
-            return decide(found.known, supposed, context).code in _MAY_CATCH_UP
-        return found.decision.code in _MAY_CATCH_UP
+            return decide(found.known, supposed, context).code in _LAGGING_DECISION_CODES
+        return found.decision.code in _LAGGING_DECISION_CODES
 
-    def _file_names(self) -> list[str]:
+    def _newest_binlog_file_names(self) -> list[str]:
         """Return the newest binlog file's name at the source and at the relay. A standby would be
         reading from one of these files.
         """
@@ -537,12 +571,12 @@ class Inquiry:
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
         ]
 
-    async def _report(self, info: SourceInfo) -> ServerReport:
+    async def _build_server_report(self, info: SourceInfo) -> ServerReport:
         return ServerReport(
-            address=info.address, info=info, is_attached=await self._is_attached(info)
+            address=info.address, info=info, is_attached=await self._replicates_from_relay(info)
         )
 
-    async def _is_attached(self, info: SourceInfo) -> bool:
+    async def _replicates_from_relay(self, info: SourceInfo) -> bool:
         """Return whether the server replicates from this relay.
 
         The cluster's list of replicas is some seconds old, so the server's own answer takes
@@ -550,17 +584,17 @@ class Inquiry:
         """
         # Look a Galera node up by its server id, which is all that the list of replicas has for it.
         is_galera = info.is_galera
-        uuid = identity_of("", info.server_id) if is_galera else info.server_uuid.lower()
+        uuid = derive_server_identity("", info.server_id) if is_galera else info.server_uuid.lower()
         if info.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
             return False
         if info.replication != "unseen" or info.read_only:
             return True
-        if sets_of(info).has_written(self._relay.state.executed):
+        if server_gtid_sets(info).find_own_unrelayed_gtids(self._relay.state.executed):
             return False
         # The server may just have been promoted, and the relay may have all that it wrote since. So
         # ask the members for a fresh list.
         if self._attached_now is not None:
-            with trio.move_on_after(MEMBERS_SECONDS_MAX):
+            with trio.move_on_after(REPLICA_LIST_WAIT_SECONDS_MAX):
                 return uuid in map(str.lower, await self._attached_now())
         return True
 
@@ -571,13 +605,13 @@ class Inquiry:
         file positions and GTIDs at this server.
         """
         state = self._relay.state
-        await check_change(state, login.config, info, connection)
+        await check_switch_to_gtid_mode(state, login.config, info, connection)
         if reason := mode_change_problem(state, login.config):
             raise SourceUnfitError(reason)
         if registers:
             await _register_temporarily(connection)
 
-    async def _proof(
+    async def _compare_transactions(
         self,
         login: Login,
         known: StoredState,

@@ -9,15 +9,21 @@ the log; this module checks the source and the members.
 
 from typing import Final, Protocol
 
-from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.servers.errors import SourceUnfitError
-from kingbus.servers.server_info import POSITION, SourceInfo, is_present
-from kingbus.servers.session_plan import changes_mode
-from kingbus.state.by_position import BY_POSITION, MODE_CHANGE_VERSION, inherited_settings
+from kingbus.servers.server_info import POSITION_MODE, SourceInfo, is_current_source
+from kingbus.servers.session_plan import changes_replication_mode
+from kingbus.state.by_position import (
+    GTID_MODE_CHANGE_VERSION,
+    GTIDS_BY_POSITION_KEY,
+    inherited_settings,
+)
 from kingbus.state.relay_state import RelayState
 
-_GO_BACK: Final = "kingbus source set --mode position, then kingbus source start"
+_RETURN_TO_POSITION_MODE_HINT: Final = (
+    "kingbus source set --mode position, then kingbus source start"
+)
 
 
 class PositionChecker(Protocol):
@@ -26,7 +32,7 @@ class PositionChecker(Protocol):
     async def reaches_position(self, file: str, position: int) -> bool: ...
 
 
-async def check_change(
+async def check_switch_to_gtid_mode(
     state: RelayState, config: SourceConfig, info: SourceInfo, source: PositionChecker
 ) -> None:
     """Raise SourceUnfitError if the relay should change to GTIDs, but has not reached the source's
@@ -34,23 +40,25 @@ async def check_change(
 
     The caller has checked that the source's `gtid_mode` is ON.
     """
-    if config.mode == POSITION or not changes_mode(state, config):
+    if config.mode == POSITION_MODE or not changes_replication_mode(state, config):
         return
-    if not is_present(info, state.source):
+    if not is_current_source(info, state.source):
         raise SourceUnfitError(
             f"{info.address} is not the server that the relay was pulling from by position",
             hint="change the mode first, and the source afterwards",
         )
     name = state.files[-1].name
     base, _, number = name.rpartition(".")
-    if await source.reaches_position(f"{base}.{int(number) + 1:0{len(number)}}", FIRST_POSITION):
+    if await source.reaches_position(
+        f"{base}.{int(number) + 1:0{len(number)}}", FIRST_EVENT_POSITION
+    ):
         raise SourceUnfitError(
             f"the relay can change to GTIDs only in the source's newest file, but is in {name}",
-            hint=f"let it catch up first: {_GO_BACK}",
+            hint=f"let it catch up first: {_RETURN_TO_POSITION_MODE_HINT}",
         )
 
 
-def kept_settings(
+def settings_for_new_session(
     state: RelayState, config: SourceConfig, *, lowest_version: int
 ) -> dict[str, str]:
     """Return the settings with which a new session records the part of the log that was received by
@@ -58,11 +66,11 @@ def kept_settings(
 
     Raises SourceUnfitError if a member runs a version that would not keep them.
     """
-    if not changes_mode(state, config):
+    if not changes_replication_mode(state, config):
         return inherited_settings(state.source)
-    if lowest_version < MODE_CHANGE_VERSION:
+    if lowest_version < GTID_MODE_CHANGE_VERSION:
         raise SourceUnfitError(
             "the relay can change to GTIDs only when all members are upgraded",
-            hint=f"until then: kingbus source stop, {_GO_BACK}",
+            hint=f"until then: kingbus source stop, {_RETURN_TO_POSITION_MODE_HINT}",
         )
-    return {BY_POSITION: str(state.executed)}
+    return {GTIDS_BY_POSITION_KEY: str(state.executed)}

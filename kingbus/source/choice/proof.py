@@ -16,38 +16,38 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
-from kingbus.binlog.mariadb_order import server_ends
+from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.server_info import SourceInfo, is_present
+from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.content import (
     TransactionSample,
-    fingerprint_of,
-    has_fingerprint,
+    compute_fingerprint,
     is_different_transaction,
+    matches_fingerprint,
 )
-from kingbus.source.choice.decision import Proof, StoredState, possibly_errant
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.flavors.server_sets import ENDS_MAX
-from kingbus.source.choice.history import boundary_gtids, lost_in
+from kingbus.source.choice.decision import Proof, StoredState, find_possibly_errant_gtids
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX
+from kingbus.source.choice.history import boundary_gtids, decode_lost_gtids
 from kingbus.source.choice.samples import (
     FetchedTransaction,
-    Stored,
+    StoredTransaction,
     dump_request_for,
-    find_stored,
-    last_stored,
+    find_last_stored_transaction,
+    find_stored_transaction,
     read_fetched_transaction,
 )
-from kingbus.state.choice import left_out_at, written_by
+from kingbus.state.choice import left_out_at, select_gtids_written_by
 from kingbus.state.gaps import purged_before_first_file
 
 SEARCH_SECONDS_MAX: Final = 20.0
 """The time limit for finding all differing transactions once one difference is certain. After that,
 the message names fewer of them.
 """
-SAMPLE_TRIES: Final = 2
+TRANSACTION_FETCH_ATTEMPTS: Final = 2
 """How often a server is asked for a transaction that it does not send.
 
 A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
@@ -57,22 +57,22 @@ EMPTY_TRANSACTIONS_MAX: Final = 16
 server has them as empty transactions.
 """
 
-Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
+ServerReconnector: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
 """A callback that opens a new connection to the server being compared, and returns it with the
 server's current description.
 """
 
 
-async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
+async def fingerprint_lost_transactions(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
     """Return fingerprints of the `lost` transactions, by which a server that still has them can be
     recognized after the relay has dropped them.
     """
     found = [
-        await find_stored(relay, *gtid)
+        await find_stored_transaction(relay, *gtid)
         for gtid in boundary_gtids(lost)
         if lost.contains_gtid(*gtid)
     ]
-    return [fingerprint_of(stored[0]) for stored in found if stored is not None]
+    return [compute_fingerprint(stored[0]) for stored in found if stored is not None]
 
 
 class HistoryComparer:
@@ -83,7 +83,7 @@ class HistoryComparer:
         relay: ChannelLog,
         known: StoredState,
         info: SourceInfo,
-        reach: Reach,
+        reach: ServerReconnector,
         *,
         server_id: int,
     ) -> None:
@@ -93,7 +93,7 @@ class HistoryComparer:
         self._relay = relay
         self._known = known
         self._info = info
-        self._sets = sets_of(info)
+        self._sets = server_gtid_sets(info)
         self._reach = reach
         self._server_id = server_id
         self._left_out = left_out_at(known.choice, info.server_uuid)
@@ -110,69 +110,83 @@ class HistoryComparer:
         when a dump resumes.
         """
         known, info = self._known, self._info
-        if lost := self._sets.lost_by(known.needed, known.source, known.position):
+        if lost := self._sets.find_irrecoverable_gtids(known.needed, known.source, known.position):
             self.proof = Proof()
             with self._best_effort_search():
-                await self._find_replaced(lost)
+                await self._find_rewritten_transactions(lost)
             return
-        differs = known.differs_of(info.server_uuid)
-        if differs is not None and not await self._has_regained(lost_in(differs)):
+        differs = known.find_recorded_divergence(info.server_uuid)
+        if differs is not None and not await self._has_regained_lost_gtids(
+            decode_lost_gtids(differs)
+        ):
             self.proof = Proof()
             return
-        found = await self._compare_last()
+        found = await self._compare_last_transaction()
         # A replica of a source that was restored to an older state may have the first of that
         # source's new transactions, and later ones from the relay. So compare those GTIDs too.
         rewritten = [
             gtid
             for differs in known.differing.values()
-            for gtid in boundary_gtids(lost_in(differs))
+            for gtid in boundary_gtids(decode_lost_gtids(differs))
         ]
-        for gtid in (*self._sets.own_ends(known.needed), *rewritten[:ENDS_MAX]):
-            is_enough = found.compared is not None and is_present(info, known.source)
+        for gtid in (
+            *self._sets.list_last_own_gtids(known.needed),
+            *rewritten[:COMPARED_TRANSACTIONS_MAX],
+        ):
+            is_enough = found.compared is not None and is_current_source(info, known.source)
             if found.has_fault or (is_enough and is_short_of_connections()):
                 break
-            stored = await find_stored(self._relay, *gtid)
+            stored = await find_stored_transaction(self._relay, *gtid)
             if stored is not None and self._is_comparable(stored[0]) and gtid != found.compared:
                 shown = await self._fetch_from_server(stored[0])
                 # A former source that was rebuilt still lists its old GTIDs, but cannot send those
                 # transactions.
                 if shown.sample is not None or found.compared is None:
                     found = await self._compare_transaction(stored, shown)
-        if not found.has_fault and not is_present(info, known.source):
-            errant, abandoned = await self._errant_before_own(), await self._abandoned()
+        if not found.has_fault and not is_current_source(info, known.source):
+            errant, abandoned = (
+                await self._find_earlier_errant_gtids(),
+                await self._find_abandoned_transaction(),
+            )
             found = replace(found, errant=errant, abandoned=abandoned)
-            found = replace(found, has_applied=await self._has_applied())
+            found = replace(found, has_applied=await self._has_left_out_transactions())
         self.proof = replace(found, is_back=differs is not None)
 
-    async def _has_applied(self) -> bool:
+    async def _has_left_out_transactions(self) -> bool:
         for gtid in boundary_gtids(self._left_out)[:2]:
-            stored = await find_stored(self._relay, *gtid)
-            if stored and self._left_out.contains_gtid(*gtid) and self._sets.has_in_files(gtid):
+            stored = await find_stored_transaction(self._relay, *gtid)
+            if (
+                stored
+                and self._left_out.contains_gtid(*gtid)
+                and self._sets.has_gtid_in_binlog(gtid)
+            ):
                 theirs = (await self._fetch_from_server(stored[0])).sample
                 return theirs is not None and not theirs.is_empty
         return False
 
-    async def _errant_before_own(self) -> GtidSet:
+    async def _find_earlier_errant_gtids(self) -> GtidSet:
         """Return the errant transactions that the server wrote before the first of its transactions
         that the relay has.
         """
         known, found = self._known, GtidSet()
-        hiding = self._sets.hiding_earlier(known.executed)
+        hiding = self._sets.list_gtids_masking_errant(known.executed)
         if not hiding:
             return found
         had = known.executed.union(known.accepted)
         start = Position.of(purged_before_first_file(self._relay.state))
         for key, tag, first in hiding:
-            stored = await find_stored(self._relay, key, tag, first)
+            stored = await find_stored_transaction(self._relay, key, tag, first)
             if stored is None or not self._is_comparable(stored[0]):
                 continue
             shown = await self._fetch_from_server(stored[0])
-            last = server_ends(shown.before).get(key, 0) if shown.sample is not None else 0
+            last = (
+                last_sequence_by_server(shown.before).get(key, 0) if shown.sample is not None else 0
+            )
             if start.end_of(key) < last < first and not had.contains_gtid(key, "", last):
                 found.add(key, "", last, last)
         return found
 
-    async def _abandoned(self) -> str:
+    async def _find_abandoned_transaction(self) -> str:
         """Return the GTID of a transaction whose loss was accepted but that this server still has,
         or "".
 
@@ -180,9 +194,9 @@ class HistoryComparer:
         """
         for fingerprint in self._known.choice.abandoned:
             lost = TransactionSample(event=fingerprint.event)
-            if self._sets.has_in_files(lost.gtid):
+            if self._sets.has_gtid_in_binlog(lost.gtid):
                 theirs = (await self._fetch_from_server(lost)).sample
-                if theirs is not None and has_fingerprint(theirs, fingerprint):
+                if theirs is not None and matches_fingerprint(theirs, fingerprint):
                     return str(lost)
         return ""
 
@@ -210,16 +224,16 @@ class HistoryComparer:
         )
         if not is_needed or self._known.accepted.contains_gtid(*gtid) or stored.is_empty:
             return False
-        return self._sets.has_in_files(gtid)
+        return self._sets.has_gtid_in_binlog(gtid)
 
-    async def _compare_last(self) -> Proof:
+    async def _compare_last_transaction(self) -> Proof:
         """Compare the last transaction that both the server and the relay have, and look for errant
         transactions before it.
         """
         passed: set[tuple[bytes, str, int]] = set()
-        suspects = possibly_errant(self._known, self._info)
+        suspects = find_possibly_errant_gtids(self._known, self._info)
         while len(passed) <= EMPTY_TRANSACTIONS_MAX:
-            stored = await last_stored(
+            stored = await find_last_stored_transaction(
                 self._relay,
                 lambda sample: self._is_comparable(sample) and sample.gtid not in passed,
             )
@@ -230,20 +244,22 @@ class HistoryComparer:
             # Look for errant transactions only before a real transaction. An empty one was injected
             # later, so what precedes it need not be errant.
             is_in_place = shown.sample is not None and not shown.sample.is_empty
-            if is_in_place and (errant := self._errant(shown, suspects)):
+            if is_in_place and (errant := self._select_errant_gtids(shown, suspects)):
                 return Proof(errant=errant)
             if shown.sample is None or not (shown.sample.is_empty and stored[0].is_housekeeping):
                 return await self._compare_transaction(stored, shown)
             passed.add(stored[0].gtid)
         return Proof()
 
-    def _errant(self, shown: FetchedTransaction, suspects: GtidSet) -> GtidSet:
+    def _select_errant_gtids(self, shown: FetchedTransaction, suspects: GtidSet) -> GtidSet:
         """Return those of the `suspects` that the server has logged before the relay's last
         transaction.
         """
-        return self._sets.errant_in(shown.before, suspects, self._known.executed)
+        return self._sets.select_errant_gtids(shown.before, suspects, self._known.executed)
 
-    async def _compare_transaction(self, stored: Stored, shown: FetchedTransaction) -> Proof:
+    async def _compare_transaction(
+        self, stored: StoredTransaction, shown: FetchedTransaction
+    ) -> Proof:
         """Compare one transaction and return the result. If it differs, the result includes the
         preceding transactions that differ too.
         """
@@ -251,23 +267,25 @@ class HistoryComparer:
         if shown.sample is None:
             return Proof(refusal=f"{sample} could not be compared: {shown.refusal}")
         is_harmless = shown.sample.is_empty and sample.is_housekeeping
-        if is_harmless or not self._differs(stored, shown.sample):
+        if is_harmless or not self._do_transactions_differ(stored, shown.sample):
             return Proof(compared=sample.gtid)
         uuid, tag, last = sample.gtid
-        self._note(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
+        self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
         with self._best_effort_search():
-            await self._find_first(uuid, tag, last)
+            await self._bisect_first_differing_gtid(uuid, tag, last)
         assert self.proof is not None
         return self.proof
 
-    def _note(self, uuid: bytes, tag: str, first: int, last: int, *, is_emptied: bool) -> None:
+    def _record_differing_gtids(
+        self, uuid: bytes, tag: str, first: int, last: int, *, is_emptied: bool
+    ) -> None:
         before = self.proof or Proof()
         gtids = before.replaced.copy()
         gtids.add(uuid, tag, first, last)
         is_emptied &= before.is_emptied or not before.replaced
         self.proof = Proof(replaced=gtids.intersect(self._known.needed), is_emptied=is_emptied)
 
-    async def _find_first(self, uuid: bytes, tag: str, last: int) -> None:
+    async def _bisect_first_differing_gtid(self, uuid: bytes, tag: str, last: int) -> None:
         """Search by bisection for the first transaction that the server has replaced."""
         same, first = 0, last
         while first - same > 1:
@@ -277,17 +295,17 @@ class HistoryComparer:
                 same = middle
             else:
                 first = middle
-                self._note(uuid, tag, first, last, is_emptied=other.is_empty)
+                self._record_differing_gtids(uuid, tag, first, last, is_emptied=other.is_empty)
 
-    async def _find_replaced(self, lost: GtidSet) -> None:
+    async def _find_rewritten_transactions(self, lost: GtidSet) -> None:
         """Find the transactions that the server has rewritten under the numbers just before the
         `lost` transactions.
         """
         firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
         for (uuid, tag), first in firsts.items():
             if first > 1 and await self._differing_transaction((uuid, tag, first - 1)) is not None:
-                self._note(uuid, tag, first - 1, first - 1, is_emptied=False)
-                await self._find_first(uuid, tag, first - 1)
+                self._record_differing_gtids(uuid, tag, first - 1, first - 1, is_emptied=False)
+                await self._bisect_first_differing_gtid(uuid, tag, first - 1)
 
     async def _differing_transaction(
         self, gtid: tuple[bytes, str, int]
@@ -295,31 +313,33 @@ class HistoryComparer:
         """Return the server's transaction with this GTID if it is known to differ from the relay's,
         and otherwise None.
         """
-        stored = await find_stored(self._relay, *gtid)
+        stored = await find_stored_transaction(self._relay, *gtid)
         if stored is None or not self._is_comparable(stored[0]):
             return None
         theirs = (await self._fetch_from_server(stored[0])).sample
-        return theirs if theirs is not None and self._differs(stored, theirs) else None
+        return (
+            theirs if theirs is not None and self._do_transactions_differ(stored, theirs) else None
+        )
 
-    async def _has_regained(self, lost: GtidSet) -> bool:
+    async def _has_regained_lost_gtids(self, lost: GtidSet) -> bool:
         """Return whether the server has regained all `lost` transactions unchanged.
 
         This compares the first and last transaction of each range, and the transaction before each
         range, where the server would have written something else first.
         """
         for gtid in boundary_gtids(lost):
-            stored = await find_stored(self._relay, *gtid)
+            stored = await find_stored_transaction(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
                 # Skip this GTID, which lies before the first transaction that ever existed.
                 continue
-            if stored is None or not self._sets.has_in_files(gtid):
+            if stored is None or not self._sets.has_gtid_in_binlog(gtid):
                 return False
             theirs = (await self._fetch_from_server(stored[0])).sample
-            if theirs is None or self._differs(stored, theirs):
+            if theirs is None or self._do_transactions_differ(stored, theirs):
                 return False
         return True
 
-    def _differs(self, stored: Stored, theirs: TransactionSample) -> bool:
+    def _do_transactions_differ(self, stored: StoredTransaction, theirs: TransactionSample) -> bool:
         (sample, file), state, info = stored, self._relay.state, self._info
         if sample.is_empty:
             return False
@@ -329,8 +349,10 @@ class HistoryComparer:
             return not sample.committed or sample.committed != theirs.committed
         one = GtidSet()
         one.add(*sample.gtid, sample.gtid[2])
-        is_writer = bool(written_by(info.server_uuid, one)) and not info.is_galera
-        is_origin = is_writer and is_present(info, state.source) and file.epoch == state.epoch
+        is_writer = bool(select_gtids_written_by(info.server_uuid, one)) and not info.is_galera
+        is_origin = (
+            is_writer and is_current_source(info, state.source) and file.epoch == state.epoch
+        )
         return is_different_transaction(sample, theirs, is_origin=is_origin)
 
     async def _fetch_from_server(
@@ -340,7 +362,7 @@ class HistoryComparer:
         dump.
         """
         also = GtidSet() if also is None else also
-        for _ in range(SAMPLE_TRIES):
+        for _ in range(TRANSACTION_FETCH_ATTEMPTS):
             shown = FetchedTransaction()
             connection, now = await self._reach()
             try:
@@ -353,7 +375,7 @@ class HistoryComparer:
                 await read_fetched_transaction(connection, stored, shown)
             finally:
                 connection.close()
-                if errant := self._errant(shown, also):
+                if errant := self._select_errant_gtids(shown, also):
                     # Store errant transactions at once, so that the result survives a timeout.
                     self.proof = Proof(errant=errant)
             if shown.sample is not None:

@@ -3,20 +3,20 @@
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kingbus.source.choice.fitness import Judgement, newer_version_warning, ranked
-from kingbus.texts import plain
+from kingbus.source.choice.fitness import Judgement, newer_version_warning, rank_for_failover
+from kingbus.texts import escape_and_truncate
 
-OTHERS_MAX: Final = 16
+EXPLAINED_SERVERS_MAX: Final = 16
 """The most servers for which the guard explains individually why they were not promoted. Any
 further servers share one sentence.
 """
 REASON_CHARACTERS_MAX: Final = 400
 """The maximum length of one sentence. The API's `ExplainChoice` has the same limit, and the limit
-`OTHERS_MAX`.
+`EXPLAINED_SERVERS_MAX`.
 """
 
 
-def reasons_for(
+def explain_candidate_choice(
     chosen: str, judgements: Iterable[Judgement], excluded: Mapping[str, str]
 ) -> list[str]:
     """Return a sentence about the chosen candidate, and then one for each other server.
@@ -24,7 +24,7 @@ def reasons_for(
     `judgements` are those of all servers but the source. `excluded` has, by address, the guard's
     own reasons against servers, which no judgement shows.
     """
-    found = ranked(judgements)
+    found = rank_for_failover(judgements)
     winner = next((each for each in found if each.address == chosen), None)
     others = [each for each in found if each is not winner]
     rivals = [each for each in others if each.is_promotable and each.address not in excluded]
@@ -37,21 +37,21 @@ def reasons_for(
     else:
         rank = f"the best of {len(rivals) + 1} fit candidates"
         rank = rank if rivals else "the only fit candidate"
-        state = f"it {_lag(winner)}, and its priority is {winner.priority}"
+        state = f"it {_describe_replication_lag(winner)}, and its priority is {winner.priority}"
         reasons = [f"{chosen} is chosen as {rank}: {state}"]
     versions = {each.address: each.version for each in found}
-    for each in others[:OTHERS_MAX]:
+    for each in others[:EXPLAINED_SERVERS_MAX]:
         why = excluded.get(each.address) or _why_not_chosen(
             each, winner if is_best else None, versions
         )
         reasons.append(f"{each.address} is not chosen: {why}")
-    if rest := others[OTHERS_MAX:]:
+    if rest := others[EXPLAINED_SERVERS_MAX:]:
         names = ", ".join(each.address for each in rest)
         reasons.append(f"not chosen either, and ranked last ({len(rest)}): {names}")
-    return [plain(each, REASON_CHARACTERS_MAX) for each in reasons]
+    return [escape_and_truncate(each, REASON_CHARACTERS_MAX) for each in reasons]
 
 
-def _lag(found: Judgement) -> str:
+def _describe_replication_lag(found: Judgement) -> str:
     if found.verdict == "ready":
         return "has caught up"
     if found.seconds_behind:
@@ -69,12 +69,12 @@ def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mappin
             reason = "it" + reason.removeprefix(other.address)
         return f"it cannot be asked: {reason}" if other.verdict == "unreachable" else reason
     if winner is None:
-        return f"it is fit too, and {_lag(other)}"
+        return f"it is fit too, and {_describe_replication_lag(other)}"
     is_lagging = other.verdict == "behind" and (
         winner.verdict == "ready" or (other.seconds_behind or 0) > (winner.seconds_behind or 0)
     )
     if is_lagging:
-        return f"it {_lag(other)}"
+        return f"it {_describe_replication_lag(other)}"
     pair = {each.address: versions[each.address] for each in (other, winner)}
     is_newer = bool(newer_version_warning(pair, other.address, other.version))
     if other.priority < winner.priority:

@@ -12,38 +12,38 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
-from kingbus.servers.server_info import is_present
+from kingbus.servers.server_info import is_current_source
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Decision,
     ServerReport,
     StoredState,
     awaits_promotion,
-    takes_writes,
+    looks_like_primary,
 )
 from kingbus.state.choice import (
-    FAILOVER,
-    PEER,
-    amended,
+    REASON_EQUIVALENT_PEER,
+    REASON_FAILOVER,
     choice_for_config,
-    decoded,
+    copy_with_next_number,
+    decode_optional_gtid_set,
     encoded,
     implied_choice,
     left_out_at,
     replaced,
 )
 from kingbus.state.command import (
-    CHOICE_VERSION,
     INSTANCES_VERSION,
     PROMOTION_VERSION,
-    SUSPECTS_VERSION,
+    SOURCE_CHOICE_VERSION,
+    SUSPECT_SERVERS_VERSION,
     version_needed,
 )
-from kingbus.state.contents import copy_of
-from kingbus.state.instances import Instance, instances_of, mark_wipes, note_roles
-from kingbus.state.suspects import note_left_out
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.state.instances import Instance, instances_of, mark_wiped_servers_suspect, note_roles
+from kingbus.state.suspects import mark_servers_with_extra_rows
 
-_AMEND_TRIES: Final = 5
+_CHOICE_UPDATE_ATTEMPTS: Final = 5
 
 
 class ChoiceChangedError(KingbusError):
@@ -52,14 +52,16 @@ class ChoiceChangedError(KingbusError):
     """
 
 
-def choice_after(known: StoredState, report: ServerReport, decision: Decision) -> SourceChoice:
+def derive_source_choice(
+    known: StoredState, report: ServerReport, decision: Decision
+) -> SourceChoice:
     """Return the updated record of which server is the source, after a decision to replicate from
     the reported server. If nothing changes, return the current record itself.
     """
     choice, info = known.choice, report.info
     assert info is not None
     uuid = info.server_uuid.lower()
-    is_replica = not takes_writes(info, is_attached=report.is_attached)
+    is_replica = not looks_like_primary(info, is_attached=report.is_attached)
     if decision.action == "change":
         found = replaced(
             choice,
@@ -75,22 +77,24 @@ def choice_after(known: StoredState, report: ServerReport, decision: Decision) -
             # Only the source's address changes. A demoted primary must not count as a replica that
             # the operator chose as the source.
             found.is_replica = choice.is_replica and is_replica
-            found.reason = FAILOVER if awaits_promotion(choice) else PEER
-        return _for_new_source(found, known, report)
+            found.reason = REASON_FAILOVER if awaits_promotion(choice) else REASON_EQUIVALENT_PEER
+        return _add_skipped_gtids_to_choice(found, known, report)
     if choice.server_uuid and choice.number and (is_replica or not choice.is_replica):
         return choice
-    found = amended(choice)
+    found = copy_with_next_number(choice)
     found.server_uuid, found.is_replica = uuid, is_replica
     if report.is_attached and choice.is_new:
         # Treat a new source that still replicates from the relay as a failover target that awaits
         # its promotion.
-        found.reason = FAILOVER
+        found.reason = REASON_FAILOVER
     del found.retired[:]
     found.retired.extend(old for old in choice.retired if old.server_uuid != uuid)
-    return _for_new_source(found, known, report)
+    return _add_skipped_gtids_to_choice(found, known, report)
 
 
-def _for_new_source(choice: SourceChoice, known: StoredState, report: ServerReport) -> SourceChoice:
+def _add_skipped_gtids_to_choice(
+    choice: SourceChoice, known: StoredState, report: ServerReport
+) -> SourceChoice:
     """Update the record of a new source with the transactions that an operator has given up, or
     that a recovery left out at that server.
 
@@ -99,11 +103,13 @@ def _for_new_source(choice: SourceChoice, known: StoredState, report: ServerRepo
     """
     info = report.info
     assert info is not None
-    if not is_present(info, known.source):
+    if not is_current_source(info, known.source):
         if report.proof is None or not report.proof.has_applied:
             left_out = left_out_at(choice, info.server_uuid)
-            choice.left_out = encoded(decoded(choice.left_out).union(left_out))
-        given_up = decoded(choice.given_up).union(decoded(choice.giving_up))
+            choice.left_out = encoded(decode_optional_gtid_set(choice.left_out).union(left_out))
+        given_up = decode_optional_gtid_set(choice.given_up).union(
+            decode_optional_gtid_set(choice.giving_up)
+        )
         choice.given_up, choice.giving_up = encoded(given_up.subtract(info.gtid_executed)), b""
     return choice
 
@@ -148,13 +154,15 @@ class SourceRecords:
         """Whether all cluster nodes are new enough for the selected source to be recorded in the
         Raft log.
         """
-        return self._relay.state.choice is not None or self.lowest_version() >= CHOICE_VERSION
+        return (
+            self._relay.state.choice is not None or self.lowest_version() >= SOURCE_CHOICE_VERSION
+        )
 
     async def choose(self, choice: SourceChoice) -> None:
         """Store the record of which server is the source. Raises ChoiceChangedError if another
         record was stored first, and the Raft node's errors.
         """
-        state, proposed = self._relay.state, copy_of(choice)
+        state, proposed = self._relay.state, copy_protobuf_message(choice)
         if not self.is_logged:
             assert state.source_config is not None
             self._choice = proposed, state.source_config
@@ -164,9 +172,9 @@ class SourceRecords:
             proposed.number = 1
         elif self.keeps_instances:
             note_roles(state.choice, proposed)
-            if self.keeps_suspects:
-                mark_wipes(proposed)
-                note_left_out(state.choice, proposed)
+            if self.can_record_row_loss:
+                mark_wiped_servers_suspect(proposed)
+                mark_servers_with_extra_rows(state.choice, proposed)
         await propose_and_apply(self._node, Command(source_choice=proposed))
         if self._relay.state.choice != proposed:
             raise ChoiceChangedError("another source was chosen meanwhile")
@@ -186,9 +194,12 @@ class SourceRecords:
         return self._relay.state.choice is not None and self.lowest_version() >= INSTANCES_VERSION
 
     @property
-    def keeps_suspects(self) -> bool:
+    def can_record_row_loss(self) -> bool:
         """Whether all cluster nodes run a version that records which servers may have lost rows."""
-        return self._relay.state.choice is not None and self.lowest_version() >= SUSPECTS_VERSION
+        return (
+            self._relay.state.choice is not None
+            and self.lowest_version() >= SUSPECT_SERVERS_VERSION
+        )
 
     def instances(self) -> list[Instance]:
         """Return the recorded database servers, or an empty list while no source is stored."""
@@ -204,17 +215,17 @@ class SourceRecords:
         If another record is stored first, `change` is applied again. Raises the same errors as
         `choose`.
         """
-        for tries_left in reversed(range(_AMEND_TRIES)):
+        for tries_left in reversed(range(_CHOICE_UPDATE_ATTEMPTS)):
             present = self._relay.state.choice
             assert present is not None, "see `keeps_promotions`"
-            wanted = copy_of(present)
-            if self.keeps_suspects:
+            wanted = copy_protobuf_message(present)
+            if self.can_record_row_loss:
                 # Convert the data-loss flags of version 0.4.0 before `change` can reset them.
-                mark_wipes(wanted)
+                mark_wiped_servers_suspect(wanted)
             change(wanted)
             try:
                 if wanted != present:
-                    await self.choose(amended(wanted))
+                    await self.choose(copy_with_next_number(wanted))
                 break
             except ChoiceChangedError:
                 if not tries_left:
@@ -225,7 +236,7 @@ class SourceRecords:
         """Record the reported server as the source, after a decision to replicate from it. Raises
         the same errors as `choose`.
         """
-        choice = choice_after(known, report, decision)
+        choice = derive_source_choice(known, report, decision)
         if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):
             await self.choose(choice)
 
@@ -236,7 +247,7 @@ class SourceRecords:
         if self._choice is not None:
             self._choice[0].is_new = False
 
-    def forget_choice(self) -> None:
+    def drop_unlogged_source_choice(self) -> None:
         """Forget the selected source if it is recorded only in memory, because another node may
         have been the leader meanwhile.
         """

@@ -12,56 +12,58 @@ import trio
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import (
-    OPERATOR_CODES,
+    FATAL_SERVER_ERROR_CODES,
     TEMPORARY_ERROR_CODES,
     MalformedEventError,
     ReplacedAtSourceError,
-    error_fields,
-    error_packet,
+    exception_for_err_packet,
+    parse_err_packet,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_POSITION, HEADER_BYTES
+from kingbus.binlog.header import FIRST_EVENT_POSITION, HEADER_BYTES
 from kingbus.binlog.mariadb import decode_gtid_list
-from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_key, split_key
+from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_mariadb_key, split_domain_server_key
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, DumpFlag
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
+from kingbus.relay.served_rows import PurgedWhileReadingError, Row, decode_cached_gtid_set
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import by_position, by_set
+from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
 from kingbus.source.choice.content import (
-    CONTENT_BYTES_MAX,
+    COMPARED_BYTES_MAX,
     GTID_EVENTS,
     SampleReader,
     TransactionSample,
 )
-from kingbus.source.choice.flavors.mariadb import position_at
+from kingbus.source.choice.flavors.mariadb import binlog_gtid_position
 
-READ_BYTES: Final = 256 << 10
-ROWS_AT_ONCE: Final = 512
+SOCKET_READ_BYTES: Final = 256 << 10
+INDEX_ROWS_PER_READ: Final = 512
 SEARCH_TRANSACTIONS_MAX: Final = 1000
-"""The most transactions that `last_stored` examines, going back from the end of the log."""
-_EVENT_BYTES_MAX: Final = 2 * CONTENT_BYTES_MAX
-_REQUEST_CODES: Final = frozenset((1236, 1773))
+"""The most transactions that `find_last_stored_transaction` examines, going back from the end of
+the log.
+"""
+_EVENT_BYTES_MAX: Final = 2 * COMPARED_BYTES_MAX
+_DUMP_REQUEST_ERROR_CODES: Final = frozenset((1236, 1773))
 """The MySQL error codes that concern only what one dump requested. They say nothing about the
 receiver's dump, which requests something else.
 """
 
-Stored: TypeAlias = tuple[TransactionSample, FileRow]
+StoredTransaction: TypeAlias = tuple[TransactionSample, FileRow]
 """A transaction from the relay's log, with the binlog file that contains it."""
 
 
 # Reading from the relay -------------------------------------------------------------------------
 
 
-async def last_stored(
+async def find_last_stored_transaction(
     log: ChannelLog, counts: Callable[[TransactionSample], bool] = lambda _sample: True
-) -> Stored | None:
+) -> StoredTransaction | None:
     """Return the last visible transaction that has a GTID and satisfies `counts`, with its file.
 
     Returns None if there is no such transaction among the last `SEARCH_TRANSACTIONS_MAX`.
@@ -71,12 +73,12 @@ async def last_stored(
         position = file.end_position
         while (row := await log.find_row(file, position)) is not None:
             if row.row.first_transaction < row.row.packets and row.row.gtids:
-                batch = await _batch(log, row)
+                batch = await _read_batch_unless_purged(log, row)
                 if batch is None:
                     return None
                 starts = batch.transaction_packets
                 for packet in reversed(starts[starts < row.row.packets][-left:].tolist()):
-                    sample, left = _stored_at(batch, packet, row, file), left - 1
+                    sample, left = _read_transaction_at_packet(batch, packet, row, file), left - 1
                     if counts(sample):
                         return sample, file
                 if not left:
@@ -87,7 +89,9 @@ async def last_stored(
     return None
 
 
-async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> Stored | None:
+async def find_stored_transaction(
+    log: ChannelLog, uuid: bytes, tag: str, number: int
+) -> StoredTransaction | None:
     """Find a transaction in the relay's log by its GTID, and return it with its file. Return None
     if it is not stored.
     """
@@ -101,40 +105,42 @@ async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> St
         return None
     file = state.files[place]
     after = file.first_index - 1
-    while rows := await log.read_rows(after, ROWS_AT_ONCE, join_after=after):
+    while rows := await log.read_rows(after, INDEX_ROWS_PER_READ, join_after=after):
         for row in rows:
             if row.row.file != file.ordinal:
                 return None
-            if gtids_of(row.row.gtids).contains_gtid(uuid, tag, number):
-                sample = await _in_row(log, row, file, (uuid, tag, number))
+            if decode_cached_gtid_set(row.row.gtids).contains_gtid(uuid, tag, number):
+                sample = await _read_transaction_in_batch(log, row, file, (uuid, tag, number))
                 return None if sample is None else (sample, file)
         after = rows[-1].index
     return None
 
 
-async def _in_row(
+async def _read_transaction_in_batch(
     log: ChannelLog, row: Row, file: FileRow, gtid: tuple[bytes, str, int]
 ) -> TransactionSample | None:
-    batch = await _batch(log, row)
+    batch = await _read_batch_unless_purged(log, row)
     if batch is None:
         return None
     before = 0
     for run in batch.meta.gtid_runs:
         if (run.uuid, run.tag) == gtid[:2] and run.first <= gtid[2] <= run.last:
             packet = int(batch.transaction_packets[before + gtid[2] - run.first])
-            return _stored_at(batch, packet, row, file)
+            return _read_transaction_at_packet(batch, packet, row, file)
         before += run.last - run.first + 1
     return None
 
 
-async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
+async def _read_batch_unless_purged(log: ChannelLog, row: Row) -> ServedBatch | None:
     try:
         return await log.read_batch(row)
     except PurgedWhileReadingError:
         return None
 
 
-def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> TransactionSample:
+def _read_transaction_at_packet(
+    batch: ServedBatch, first: int, row: Row, file: FileRow
+) -> TransactionSample:
     """Read the transaction that begins at packet number `first` of a stored block of binlog events,
     as far as that block contains it.
     """
@@ -184,29 +190,31 @@ def dump_request_for(
     """
     uuid, tag, number = stored.gtid
     if info.flavor == MARIADB:
-        start = str(_position_before(uuid, number, info, executed))
+        start = str(_mariadb_position_before_gtid(uuid, number, info, executed))
         return start, *by_position(
-            "", FIRST_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK
+            "", FIRST_EVENT_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK
         )
     only = also.copy()
     only.add(uuid, tag, number, number)
     had = info.gtid_executed.union(info.gtid_owned).subtract(only)
-    return None, *by_set(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+    return None, *dump_by_gtid_set_command(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
 
 
-def _position_before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Position:
+def _mariadb_position_before_gtid(
+    uuid: bytes, number: int, info: SourceInfo, executed: GtidSet
+) -> Position:
     """Return the MariaDB position of a replica that has everything except one domain's transactions
     from the given GTID on.
     """
-    domain, _ = split_key(uuid)
-    last = dict(position_at(info).last)
+    domain, _ = split_domain_server_key(uuid)
+    last = dict(binlog_gtid_position(info).last)
     last.pop(domain, None)
     # If two server ids have used the same number, the other server's transaction may come later in
     # the log, so prefer this server id.
     found = [(*Position.of(info.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
-        if is_key(key) and split_key(key)[0] == domain and first < number:
-            found.append((split_key(key)[1], min(end, number - 1), key == uuid))
+        if is_mariadb_key(key) and split_domain_server_key(key)[0] == domain and first < number:
+            found.append((split_domain_server_key(key)[1], min(end, number - 1), key == uuid))
     before = max(found, key=lambda each: each[1:])[:2]
     if before[1]:
         last[domain] = before
@@ -247,7 +255,7 @@ async def read_fetched_transaction(
             else:
                 shown.before.add(*found.gtid, found.gtid[2])
     if payload[:1] == b"\xff":
-        shown.refusal = _refusal(payload, connection.address, expected)
+        shown.refusal = _parse_dump_error(payload, connection.address, expected)
     elif reader is None:
         shown.refusal = "the server sent no such transaction"
     else:
@@ -263,23 +271,23 @@ class _PacketReader:
         self._connection = connection
         self._wanted = expected
         self._data = bytearray()
-        self._room = memoryview(bytearray(READ_BYTES))
+        self._room = memoryview(bytearray(SOCKET_READ_BYTES))
         self._is_inside = False
 
     async def next(self) -> bytes:
         while True:
-            await self._fill(PACKET_HEADER)
+            await self._read_at_least(PACKET_HEADER_BYTES)
             length = int.from_bytes(self._data[:3], "little")
-            await self._fill(PACKET_HEADER + length)
-            payload = bytes(self._data[PACKET_HEADER : PACKET_HEADER + length])
-            del self._data[: PACKET_HEADER + length]
+            await self._read_at_least(PACKET_HEADER_BYTES + length)
+            payload = bytes(self._data[PACKET_HEADER_BYTES : PACKET_HEADER_BYTES + length])
+            del self._data[: PACKET_HEADER_BYTES + length]
             is_first, self._is_inside = not self._is_inside, length == PACKET_PAYLOAD_MAX
             if is_first:
                 return payload
 
-    async def _fill(self, size: int) -> None:
+    async def _read_at_least(self, size: int) -> None:
         while len(self._data) < size:
-            count = self._connection.read_now(self._room)
+            count = self._connection.read_without_waiting(self._room)
             if count is None:
                 await self._connection.wait_readable()
                 continue
@@ -291,15 +299,15 @@ class _PacketReader:
             await trio.lowlevel.checkpoint()
 
 
-def _refusal(packet: bytes, address: str, expected: TransactionSample) -> str:
+def _parse_dump_error(packet: bytes, address: str, expected: TransactionSample) -> str:
     """Return the text of an ERR packet that concerns only this dump's request. Raise an exception
     for any other error.
     """
-    code, state, text = error_fields(packet)
+    code, state, text = parse_err_packet(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"
-    error = error_packet(code, state, text)
+    error = exception_for_err_packet(code, state, text)
     if code in TEMPORARY_ERROR_CODES or isinstance(error, ReplacedAtSourceError):
         raise SourceUnreachableError(reason, hint=error.hint)
-    if code in OPERATOR_CODES - _REQUEST_CODES:
+    if code in FATAL_SERVER_ERROR_CODES - _DUMP_REQUEST_ERROR_CODES:
         raise SourceRefusedError(reason)
     return f"{text} (error {code})"

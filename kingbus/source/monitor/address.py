@@ -21,14 +21,14 @@ from kingbus.problems import Problem
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo, SourcePoll
-from kingbus.source.choice.flavors.server_sets import own_of
+from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
 from kingbus.source.choice.inquiry import ExaminationResult
-from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
-from kingbus.source.monitor.stalls import POLLS_KEPT
+from kingbus.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginCheck
+from kingbus.source.monitor.stalls import POLL_HISTORY_LENGTH
 
 _log = log.get_logger("receiver")
 
-REFUSAL_CHECK_SECONDS: Final = 1.0
+LOGIN_RETRY_POLL_SECONDS: Final = 1.0
 """The pause between checks of whether a refused login may be retried. Polling is needed because
 storing a new password triggers no event.
 """
@@ -88,8 +88,8 @@ class AddressMonitor:
         transaction count at that time.
         """
         self.pulses: tuple[SourcePoll, ...] = ()
-        """The session's last `POLLS_KEPT` polls of the source's semi-sync and read-only state, the
-        newest last.
+        """The session's last `POLL_HISTORY_LENGTH` polls of the source's semi-sync and read-only
+        state, the newest last.
         """
         self.read_only = False
         """Whether the source of the current replication session is read-only. The value is False
@@ -110,16 +110,18 @@ class AddressMonitor:
         stored = self._stored()
         if self._login is None or self._login[0] is not stored:
             was_refused = self._login is not None and self._login[1].refusal is not None
-            privilege_at = trio.current_time() + (0 if was_refused else PRIVILEGE_SECONDS)
+            privilege_at = trio.current_time() + (
+                0 if was_refused else PRIVILEGE_CHECK_PAUSE_SECONDS
+            )
             check = LoginCheck(retry_seconds=self._refused_seconds, privilege_at=privilege_at)
             self._login = stored, check
         return self._login[1]
 
-    def forget_login(self) -> None:
+    def clear_login_refusal(self) -> None:
         """Forget an earlier refused login, so that the next login is tried at once."""
         self._login = None
 
-    def note_login(
+    def record_login_result(
         self, check: LoginCheck, seen: ExaminationResult, *, with_privilege: bool
     ) -> None:
         """Record whether a poll's login succeeded. `check` is the value that `login` had when the
@@ -127,11 +129,11 @@ class AddressMonitor:
         """
         failure = seen.report.failure
         if isinstance(failure, SourceRefusedError):
-            self._note_refusal(check, failure)
+            self._record_login_refusal(check, failure)
         elif failure is None:
             check.accepted(trio.current_time(), with_privilege=with_privilege)
 
-    def _note_refusal(self, check: LoginCheck, error: SourceRefusedError) -> None:
+    def _record_login_refusal(self, check: LoginCheck, error: SourceRefusedError) -> None:
         if check.refusal is None:
             _log.warning("a server refuses new logins", address=self.address, reason=str(error))
         check.refused(error, trio.current_time())
@@ -145,32 +147,32 @@ class AddressMonitor:
         The first retries come sooner, because after a change of leader, waiting commits occupy all
         connections for a moment.
         """
-        backoff = Backoff(min(REFUSAL_CHECK_SECONDS, retry_seconds), retry_seconds)
+        backoff = Backoff(min(LOGIN_RETRY_POLL_SECONDS, retry_seconds), retry_seconds)
         while True:
-            while self.login.is_shut_out:  # noqa: ASYNC110 - it has no event
-                await trio.sleep(REFUSAL_CHECK_SECONDS)
+            while self.login.was_last_login_refused:  # noqa: ASYNC110 - it has no event
+                await trio.sleep(LOGIN_RETRY_POLL_SECONDS)
             check = self.login
             try:
                 return await connect()
             except KingbusError as error:
                 _log.info("the source's settings cannot be queried", reason=str(error))
-                if isinstance(error, SourceRefusedError) and not check.is_shut_out:
-                    self._note_refusal(check, error)
+                if isinstance(error, SourceRefusedError) and not check.was_last_login_refused:
+                    self._record_login_refusal(check, error)
                 is_passing = isinstance(error, SourceUnreachableError)
-            if not check.is_shut_out:
+            if not check.was_last_login_refused:
                 await trio.sleep(backoff.next() if is_passing else self._refused_seconds)
 
     # -- polls --------------------------------------------------------------------------------
 
-    def note_source(self, seen: ExaminationResult) -> None:
+    def record_source_poll(self, seen: ExaminationResult) -> None:
         """Record a poll that reached the chosen source, or got no answer at its address."""
         info = seen.report.info
         self.source, self.other = seen, None
         self.has_replicated |= info is not None and info.replication == "running"
 
-    def note_commits(self, info: SourceInfo, *, delay: float) -> None:
+    def record_server_commits(self, info: SourceInfo, *, delay: float) -> None:
         """Record the server's own transactions, which need `delay` seconds to reach the relay."""
-        own, now = own_of(info, info.gtid_executed), trio.current_time()
+        own, now = filter_gtids_of_server(info, info.gtid_executed), trio.current_time()
         if self._commits is None or self._commits[0] != info.server_uuid:
             self._commits = info.server_uuid, OwnCommitTracker(first=own, latest=own, seen_at=now)
         else:
@@ -183,7 +185,7 @@ class AddressMonitor:
         """
         return GtidSet() if self._commits is None else self._commits[1].settled
 
-    def forget_polls(self) -> None:
+    def discard_poll_results(self) -> None:
         """Discard the results of earlier polls, since they were judged against another source."""
         self.source = self.other = self.ahead_since = self._commits = self._login = None
         self.has_replicated = False
@@ -200,12 +202,12 @@ class AddressMonitor:
         """Record a poll of the source's semi-sync and read-only state. None means that the polling
         connection was lost.
         """
-        self.pulses = (*self.pulses, pulse)[-POLLS_KEPT:] if pulse is not None else ()
+        self.pulses = (*self.pulses, pulse)[-POLL_HISTORY_LENGTH:] if pulse is not None else ()
         if pulse is not None and pulse.read_only != self.read_only:
             self.read_only = pulse.read_only
             self._changed()
 
-    def note_made_writable(self) -> None:
+    def record_database_damage(self) -> None:
         """Record that a promotion has made the server writable, without waiting for the next
         poll.
         """

@@ -17,14 +17,14 @@ from kingbus.backoff import Backoff
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import PRIMARY, SECONDARY, Group
-from kingbus.servers.server_info import POSITION
+from kingbus.servers.group import PRIMARY, SECONDARY, ReplicationGroup
+from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.candidates import CHECK_SECONDS_MAX
 from kingbus.source.choice.decision import Context
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
-CHOICE: Final = "replication_group_choice"
+GROUP_ROLE_VARIABLE_NAME: Final = "replication_group_choice"
 """The name under which the log stores the role to follow, among the source's variables.
 
 The value is the role that the first candidate had when an operator named it, a space, and that
@@ -32,13 +32,13 @@ candidate's address. The role is empty while the group has no primary.
 """
 
 RETRY_SECONDS: Final = 10.0
-RETRY_SECONDS_MAX: Final = 600.0
+MEMBER_SWITCH_RETRY_SECONDS_MAX: Final = 600.0
 """The longest pause between attempts to change to another group member. The pause doubles with each
 failed change, because each change ends a working session.
 """
 
 
-class OtherMemberError(KingbusError):
+class SwitchGroupMemberError(KingbusError):
     """Ends a session, so that the next session connects to a group member with the role to
     follow.
     """
@@ -47,14 +47,14 @@ class OtherMemberError(KingbusError):
 # Functions without I/O --------------------------------------------------------------------------
 
 
-def stored_follow(follow: str) -> str:
+def encode_follow_option(follow: str) -> str:
     """Convert the `follow` option to its stored form. The default is stored as "", so that members
     of older versions accept it.
     """
     return "" if follow == "auto" else follow
 
 
-def fixed_role(config: SourceConfig) -> str:
+def configured_group_role(config: SourceConfig) -> str:
     """Return the group role that the settings require, or "" if the role depends on the member that
     an operator names.
 
@@ -63,40 +63,45 @@ def fixed_role(config: SourceConfig) -> str:
     return config.follow or (PRIMARY if config.semi_sync else "")
 
 
-def followed_role(config: SourceConfig, source: ReceiverSession | None) -> str:
+def group_role_to_follow(config: SourceConfig, source: ReceiverSession | None) -> str:
     """Return the group role to pull from: `primary`, `secondary` or `any`. Return "" if the source
     is not known to be a replication group.
     """
-    if source is None or CHOICE not in source.variables:
+    if source is None or GROUP_ROLE_VARIABLE_NAME not in source.variables:
         return ""
-    return fixed_role(config) or source.variables[CHOICE].partition(" ")[0]
+    return (
+        configured_group_role(config)
+        or source.variables[GROUP_ROLE_VARIABLE_NAME].partition(" ")[0]
+    )
 
 
-def role_choice(
-    known: Mapping[str, str], group: Group | None, *, first: str, address: str
+def build_group_role_variable(
+    known: Mapping[str, str], group: ReplicationGroup | None, *, first: str, address: str
 ) -> dict[str, str]:
-    """Build the `CHOICE` variable for the log from the `known` variables and the group as seen at
-    `address`.
+    """Build the `GROUP_ROLE_VARIABLE_NAME` variable for the log from the `known` variables and the
+    group as seen at `address`.
 
     If the `first` candidate cannot be asked for its role, the primary is followed.
     """
-    role, _, named = known.get(CHOICE, "").partition(" ")
+    role, _, named = known.get(GROUP_ROLE_VARIABLE_NAME, "").partition(" ")
     if group is None or group.is_left:
-        return {CHOICE: known[CHOICE]} if named == first else {}
+        return {GROUP_ROLE_VARIABLE_NAME: known[GROUP_ROLE_VARIABLE_NAME]} if named == first else {}
     if not group.members:
         return {}
     if named != first or not role:
         role = group.role if address == first else PRIMARY
-    return {CHOICE: f"{role} {first}"}
+    return {GROUP_ROLE_VARIABLE_NAME: f"{role} {first}"}
 
 
-def better_members(group: Group | None, role: str, config: SourceConfig) -> list[str]:
+def list_members_with_role(
+    group: ReplicationGroup | None, role: str, config: SourceConfig
+) -> list[str]:
     """List the group members with `role`, configured addresses first, if the queried member has a
     different role.
 
     File positions are valid at only one server, so without GTIDs the list is empty.
     """
-    if group is None or group.role in {"", role} or config.mode == POSITION:
+    if group is None or group.role in {"", role} or config.mode == POSITION_MODE:
         return []
     found = {PRIMARY: group.primaries, SECONDARY: group.secondaries}.get(role, ())
     return [address for address in dict.fromkeys([*config.addresses, *found]) if address in found]
@@ -120,7 +125,7 @@ class GroupRoleFollower:
         # This flag says whether the relay has switched group members since its source last had the
         # required role.
         self._has_changed = False
-        self._backoff = Backoff(RETRY_SECONDS, RETRY_SECONDS_MAX)
+        self._backoff = Backoff(RETRY_SECONDS, MEMBER_SWITCH_RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
         self.problem = ""
         """Why the relay pulls from a group member that does not have the role to follow, or ""."""
@@ -133,12 +138,12 @@ class GroupRoleFollower:
         self._backoff.reset()
         self._pause = RETRY_SECONDS
 
-    async def check(self, config: SourceConfig, group: Group | None) -> None:
+    async def check(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
         """Switch to a group member with the role to follow, if the current member lacks it. Raises
         OtherMemberError once such a member is chosen.
         """
-        role = followed_role(config, self._relay.state.source)
-        members = better_members(group, role, config)
+        role = group_role_to_follow(config, self._relay.state.source)
+        members = list_members_with_role(group, role, config)
         if not members:
             self.forget()
             return
@@ -151,11 +156,11 @@ class GroupRoleFollower:
         reasons = []
         try:
             for address in members:
-                reason = await self._change(config, address, role)
+                reason = await self._switch_to_group_member(config, address, role)
                 if not reason:
                     self.problem = ""
                     self._has_changed, self._pause = True, self._backoff.next()
-                    raise OtherMemberError(f"{address} is a {role} of the replication group")
+                    raise SwitchGroupMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
         finally:
             # Pause after a successful change too: if the new session fails, the receiver returns to
@@ -163,7 +168,7 @@ class GroupRoleFollower:
             self._tries_at = trio.current_time() + self._pause
         self.problem = _no_member_message(role, reasons[0])
 
-    async def _change(self, config: SourceConfig, address: str, role: str) -> str:
+    async def _switch_to_group_member(self, config: SourceConfig, address: str, role: str) -> str:
         """Make the group member at `address` the source. Return why it cannot be pulled from now,
         or "" on success.
         """
@@ -176,7 +181,7 @@ class GroupRoleFollower:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
         info, decision = examined.report.info, examined.decision
         if info is None or not decision.pulls:
-            return decision.text_about(address)
+            return decision.format_text_with_address(address)
         if info.group is None or info.group.role != role:
             return f"{address} does not report that it is a {role} of the group"
         await self._records.follow(examined.known, examined.report, decision)

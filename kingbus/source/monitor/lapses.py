@@ -9,15 +9,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import SWITCH_ON
+from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePoll
 
-GATHER_SECONDS: Final = 10.0
+ASYNC_COMMIT_REPORT_SECONDS: Final = 10.0
 """How often unacknowledged commits are reported while their count at the source keeps rising."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lapse:
+class UnacknowledgedCommits:
     """A rise in the source's count of commits that were confirmed without a semi-sync
     acknowledgement.
 
@@ -44,14 +44,16 @@ class AsyncCommitTracker:
     """
 
     def __init__(self) -> None:
-        self.last: Lapse | None = None
+        self.last: UnacknowledgedCommits | None = None
         self._server: tuple[str, str] | None = None
         self._polled = self._reported = 0
         self._steady_at = 0.0
 
-    def note(self, address: str, uuid: str, counter: int, now: float) -> Lapse | None:
+    def note(
+        self, address: str, uuid: str, counter: int, now: float
+    ) -> UnacknowledgedCommits | None:
         """Record a reading of the counter. Return its rise once it has stopped rising, or has been
-        rising for `GATHER_SECONDS`.
+        rising for `ASYNC_COMMIT_REPORT_SECONDS`.
         """
         is_known = (address, uuid) == self._server
         # Count from zero again for a new server, or after a restart or FLUSH STATUS has reset the
@@ -60,12 +62,14 @@ class AsyncCommitTracker:
             self._reported = 0
         is_rising = is_known and counter > self._polled
         self._server, self._polled = (address, uuid), counter
-        if is_rising and now - self._steady_at < GATHER_SECONDS:
+        if is_rising and now - self._steady_at < ASYNC_COMMIT_REPORT_SECONDS:
             return None
         rise, self._reported, self._steady_at = counter - self._reported, counter, now
         if not rise:
             return None
-        self.last = Lapse(address=address, total=counter, commits=rise if is_known else None)
+        self.last = UnacknowledgedCommits(
+            address=address, total=counter, commits=rise if is_known else None
+        )
         return self.last
 
 
@@ -89,7 +93,7 @@ def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Prob
         text=f"confirmed commits are not safe: the source has {last.clients} of the {last.needed} "
         "semi-sync replica(s) that it needs, and the relay does not acknowledge",
         cause="its semi-sync replicas are down, or were moved under the relay",
-        action=SWITCH_ON
+        action=ENABLE_SEMI_SYNC_COMMAND
         if is_relay_enough
         else f"at the source: {last.wait_count_statement(last.clients + 1)}",
     )

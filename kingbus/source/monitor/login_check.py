@@ -8,14 +8,14 @@ refusal, and decides when to try again.
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.problems import NEXT_LOGIN_FAILS, Problem
+from kingbus.problems import NEXT_LOGIN_FAILS_TEXT, Problem
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 
-PRIVILEGE_SECONDS: Final = 45.0
+PRIVILEGE_CHECK_PAUSE_SECONDS: Final = 45.0
 """The pause between checks of the replication privilege. Each check briefly lists the relay as a
 replica at the source.
 """
-DENIED_SECONDS: Final = (3600.0, 6 * 3600.0, 86400.0)
+WRONG_PASSWORD_BACKOFF_SECONDS: Final = (3600.0, 6 * 3600.0, 86400.0)
 """The pauses after the second, third and every later refusal of a password. They are long because
 FAILED_LOGIN_ATTEMPTS counts refusals however far apart they are, and a locked account would refuse
 the right password too.
@@ -40,12 +40,12 @@ class LoginCheck:
     """
 
     @property
-    def is_denied(self) -> bool:
+    def is_password_rejected(self) -> bool:
         """Whether the password is wrong."""
         return isinstance(self.refusal, SourceLoginError)
 
     @property
-    def is_shut_out(self) -> bool:
+    def was_last_login_refused(self) -> bool:
         """Whether the last login was refused. A user without the privilege can still log in."""
         return self.refusal is not None and not isinstance(self.refusal, SourcePrivilegeError)
 
@@ -53,13 +53,13 @@ class LoginCheck:
         """Record a successful login, which clears any earlier refusal."""
         self.refusal, self.denials, self.retry_at = None, 0, float("-inf")
         if with_privilege:
-            self.privilege_at = now + PRIVILEGE_SECONDS
+            self.privilege_at = now + PRIVILEGE_CHECK_PAUSE_SECONDS
 
     def refused(self, error: SourceRefusedError, now: float) -> None:
         """Record a refused login, and set the time of the next attempt."""
         self.refusal, pause = error, self.retry_seconds
-        if self.is_denied:
-            pauses = (pause, *DENIED_SECONDS)
+        if self.is_password_rejected:
+            pauses = (pause, *WRONG_PASSWORD_BACKOFF_SECONDS)
             pause = pauses[min(self.denials, len(pauses) - 1)]
             self.denials += 1
         self.retry_at = now + pause
@@ -71,7 +71,7 @@ class LoginCheck:
         error = self.refusal
         if error is None:
             return None
-        if self.is_denied:
+        if self.is_password_rejected:
             advice = (
                 "Store the user's password: kingbus source password --password-file FILE. If the "
                 "stored one is valid again, have it tried at once: kingbus source start"
@@ -85,7 +85,7 @@ class LoginCheck:
         return Problem(
             code=error.problem,
             subject=address,
-            text=f"{NEXT_LOGIN_FAILS}: {error}",
+            text=f"{NEXT_LOGIN_FAILS_TEXT}: {error}",
             action=action,
             advice=advice,
         )

@@ -20,8 +20,8 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import candidates_of, members_of
-from kingbus.servers.server_info import SourceInfo, replica_word
+from kingbus.servers.group import candidate_source_addresses, known_group_members
+from kingbus.servers.server_info import SourceInfo, replica_keyword
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
@@ -29,23 +29,23 @@ from kingbus.source.choice.decision import (
     Health,
     OldSourceReport,
     awaits_promotion,
-    takes_writes,
+    looks_like_primary,
     wants_replica_as_source,
 )
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.flavors.server_sets import own_of
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
 from kingbus.source.choice.inquiry import ExaminationResult, Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.address import AddressMonitor
-from kingbus.state.choice import FAILOVER
+from kingbus.state.choice import REASON_FAILOVER
 from kingbus.state.instances import in_maintenance
-from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import suspicion_of
-from kingbus.texts import shell_word
+from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.state.suspects import describe_data_loss_risk
+from kingbus.texts import quote_shell_word
 
 _log = log.get_logger("receiver")
 
-FAILURES_MAX: Final = 3
+UNANSWERED_ATTEMPTS_MAX: Final = 3
 """The number of unanswered connection attempts in a row after which the source counts as lost."""
 
 
@@ -128,10 +128,10 @@ class Monitor:
             )
         return self._monitors[address]
 
-    def _chosen(self, config: SourceConfig) -> AddressMonitor:
+    def _current_source_monitor(self, config: SourceConfig) -> AddressMonitor:
         return self.at(self._records.choice(config).address)
 
-    def _others(self) -> list[ExaminationResult]:
+    def _polls_of_other_servers(self) -> list[ExaminationResult]:
         """Return the latest poll of each address that did not lead to the chosen source."""
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
@@ -146,24 +146,24 @@ class Monitor:
         chosen.
         """
         for monitor in self._monitors.values():
-            monitor.forget_polls()
+            monitor.discard_poll_results()
         self.wake()
 
     def logged_in(self) -> None:
         """Discard earlier login refusals, which are out of date once a session has begun."""
         for monitor in self._monitors.values():
-            monitor.forget_login()
+            monitor.clear_login_refusal()
 
     # -- what was seen ------------------------------------------------------------------------
 
     def health(self, config: SourceConfig) -> Health:
         """Return the health of the chosen source: working, doubtful, demoted or lost."""
         link, choice = self._link(), self._records.choice(config)
-        if link.unanswered >= FAILURES_MAX or link.silent_seconds >= self._pace.lost:
+        if link.unanswered >= UNANSWERED_ATTEMPTS_MAX or link.silent_seconds >= self._pace.lost:
             return "lost"
         seen = self.at(choice.address).source
         info = seen.report.info if seen is not None else None
-        is_member = bool(members_of(config, self._relay.state.source))
+        is_member = bool(known_group_members(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
         is_loop = seen is not None and seen.decision.code == Code.LOOP
         if is_loop or (has_led and info is not None and info.replication == "running"):
@@ -171,7 +171,7 @@ class Monitor:
         is_failing = not link.is_running and seen is not None and not seen.decision.pulls
         if link.failures or is_failing or link.silent_seconds >= self._pace.doubt:
             return "doubtful"
-        should_lead = not is_member and (has_led or choice.reason == FAILOVER)
+        should_lead = not is_member and (has_led or choice.reason == REASON_FAILOVER)
         return "doubtful" if link.read_only and should_lead else "working"
 
     def problems(self) -> Iterator[Problem]:
@@ -181,18 +181,18 @@ class Monitor:
         config = self._config
         if config is None:
             return
-        for seen in self._others():
+        for seen in self._polls_of_other_servers():
             # Report only diverged histories at other servers, because their other faults matter
             # only at a failover.
             if seen.decision.is_divergence:
-                yield divergence(seen.report.address, seen.decision)
+                yield build_divergence_problem(seen.report.address, seen.decision)
             elif found := _not_rejoined_problem(seen):
                 yield found
         # Do not report a read-only source during a promotion, which is reported as a problem of its
         # own.
-        if open_promotion(self._records.choice(config)) is None:
+        if get_unfinished_promotion(self._records.choice(config)) is None:
             yield from self._demotion_problems(config)
-        chosen = self._chosen(config)
+        chosen = self._current_source_monitor(config)
         if self._link().is_running and (refusal := chosen.login.problem(chosen.address)):
             yield refusal
 
@@ -200,13 +200,13 @@ class Monitor:
         link, choice = self._link(), self._records.choice(config)
         chosen = self.at(choice.address)
         seen = chosen.source
-        if not link.is_running or members_of(config, self._relay.state.source):
+        if not link.is_running or known_group_members(config, self._relay.state.source):
             return
         info = seen.report.info if seen is not None else None
         is_attached = seen is not None and seen.report.is_attached
         is_fed = info is not None and info.replication == "running" and not is_attached
         is_loop = seen is not None and seen.decision.code == Code.LOOP
-        promote = f"kingbus source failover --to {shell_word(choice.address)} --promote USER"
+        promote = f"kingbus source failover --to {quote_shell_word(choice.address)} --promote USER"
         if awaits_promotion(choice) and link.read_only and not is_fed:
             yield Problem(
                 code="not-promoted",
@@ -222,7 +222,7 @@ class Monitor:
                 "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
                 f"Otherwise make this one the primary again, {back}"
             )
-            if suspicion_of(choice, choice.server_uuid) and not is_replica:
+            if describe_data_loss_risk(choice, choice.server_uuid) and not is_replica:
                 action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
             # Advise waiting for the guard, which enables semi-sync before it makes the source
             # writable.
@@ -246,21 +246,21 @@ class Monitor:
                 action="Pull from the primary: `kingbus source failover --to HOST:PORT`. Or do "
                 "without semi-sync: `kingbus source set --no-semi-sync`",
             )
-        elif link.read_only and info is not None and _has_stopped(info, chosen):
+        elif link.read_only and info is not None and _has_replication_stopped(info, chosen):
             yield Problem(
                 code="not-replicating",
                 subject=choice.address,
                 text=f"the source {choice.address} is a replica whose replication is stopped",
-                action=f"at the source: START {replica_word(info)}",
-                advice=f"at the source: `START {replica_word(info)}`. Or find another source: "
+                action=f"at the source: START {replica_keyword(info)}",
+                advice=f"at the source: `START {replica_keyword(info)}`. Or find another source: "
                 "`kingbus source candidates`",
             )
 
     def reasons(self) -> Iterator[str]:
         """Yield, for each other server that answers, why the relay does not pull from it."""
-        for seen in self._others():
+        for seen in self._polls_of_other_servers():
             if not seen.decision.pulls and seen.report.info is not None:
-                yield seen.decision.text_about(seen.report.address)
+                yield seen.decision.format_text_with_address(seen.report.address)
 
     # -- polling ------------------------------------------------------------------------------
 
@@ -273,41 +273,51 @@ class Monitor:
         try:
             async with trio.open_nursery() as nursery:
                 while True:
-                    for address in self._addresses(config):
+                    for address in self._list_addresses_to_poll(config):
                         if address not in watched:
                             watched.add(address)
-                            nursery.start_soon(self._watch, config, address, watched)
-                    await self._pause(self._pace.others)
+                            nursery.start_soon(
+                                self._poll_address_repeatedly, config, address, watched
+                            )
+                    await self._sleep_until_woken(self._pace.others)
         finally:
             self._config = None
             self.forget()
 
-    def _addresses(self, config: SourceConfig) -> list[str]:
+    def _list_addresses_to_poll(self, config: SourceConfig) -> list[str]:
         chosen = self._records.choice(config).address
-        return list(dict.fromkeys([chosen, *candidates_of(config, self._relay.state.source)]))
+        return list(
+            dict.fromkeys([chosen, *candidate_source_addresses(config, self._relay.state.source)])
+        )
 
-    async def _pause(self, seconds: float) -> None:
+    async def _sleep_until_woken(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
             await self._woken.wait()
 
-    async def _watch(self, config: SourceConfig, address: str, watched: set[str]) -> None:
+    async def _poll_address_repeatedly(
+        self, config: SourceConfig, address: str, watched: set[str]
+    ) -> None:
         pace = self._pace
         # Wait before the first poll, so that the replication session connects first.
-        await self._pause(pace.troubled)
-        while address in self._addresses(config):
+        await self._sleep_until_woken(pace.troubled)
+        while address in self._list_addresses_to_poll(config):
             choice = self._records.choice(config)
             if self._is_due(config, choice, address):
                 # Skip this poll if the node has lost leadership or another source was chosen
                 # meanwhile.
                 with contextlib.suppress(KingbusError):
-                    is_refused = (await self._poll(config, choice, address)).code == Code.REFUSED
+                    is_refused = (
+                        await self._poll_server(config, choice, address)
+                    ).code == Code.REFUSED
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
             if self.health(config) != "working" or self.at(address).ahead_since is not None:
                 await trio.sleep(pace.troubled)
             else:
-                is_awaited = address != choice.address or self._chosen(config).source is None
-                await self._pause(pace.others if is_awaited else pace.source)
+                is_awaited = (
+                    address != choice.address or self._current_source_monitor(config).source is None
+                )
+                await self._sleep_until_woken(pace.others if is_awaited else pace.source)
         watched.discard(address)
         self._monitors.pop(address, None)
 
@@ -321,11 +331,11 @@ class Monitor:
             # Do not poll the source while the receiver connects: the receiver sees the result
             # itself, and the user may be limited to one connection.
             return self._link().is_running and not is_early
-        if is_working and chosen.login.is_denied and is_early:
+        if is_working and chosen.login.is_password_rejected and is_early:
             # Do not poll this replica, which would reject the same password and might lock the
             # account.
             return False
-        is_member = address in members_of(config, self._relay.state.source)
+        is_member = address in known_group_members(config, self._relay.state.source)
         if is_working and is_member:
             # Do not poll group members while the source works, and discard the results from its
             # last failure.
@@ -333,25 +343,27 @@ class Monitor:
             return False
         return not is_working or chosen.source is not None
 
-    async def _poll(self, config: SourceConfig, choice: SourceChoice, address: str) -> Decision:
+    async def _poll_server(
+        self, config: SourceConfig, choice: SourceChoice, address: str
+    ) -> Decision:
         monitor = self.at(address)
         check = monitor.login
         registers = address == choice.address and trio.current_time() >= check.privilege_at
         seen = await self._inquiry.examine(
             Login(config=config, address=address),
-            lambda: self._context(config, monitor),
+            lambda: self._build_decision_context(config, monitor),
             waits=False,
             registers=registers,
         )
         now, decision, info = self._records.choice(config), seen.decision, seen.report.info
         if (now.address, now.server_uuid) != (choice.address, choice.server_uuid):
             return decision
-        monitor.note_login(check, seen, with_privilege=registers)
+        monitor.record_login_result(check, seen, with_privilege=registers)
         is_other = info is not None and info.server_uuid.lower() != choice.server_uuid
         if address == choice.address and not is_other:
-            monitor.note_source(seen)
+            monitor.record_source_poll(seen)
         else:
-            self._note_other(monitor, seen)
+            self._record_other_server_poll(monitor, seen)
         if decision.differs is not None and (is_other or address != choice.address):
             await self._records.remember(decision.differs)
         if decision.pulls:
@@ -361,7 +373,7 @@ class Monitor:
             self._changed()
         return decision
 
-    def _note_other(self, monitor: AddressMonitor, seen: ExaminationResult) -> None:
+    def _record_other_server_poll(self, monitor: AddressMonitor, seen: ExaminationResult) -> None:
         """Record a poll of a server other than the chosen source, and whether that server is ahead
         of the relay.
         """
@@ -370,27 +382,33 @@ class Monitor:
             _log.warning(decision.text, code=decision.code.value)
         monitor.other = seen
         if info is not None:
-            monitor.note_commits(info, delay=self._pace.doubt)
+            monitor.record_server_commits(info, delay=self._pace.doubt)
         more = None
         if info is not None and self._link().is_quiet:
             known = seen.known
-            more = sets_of(info).never_received(known.executed.union(known.before_start))
+            more = server_gtid_sets(info).find_gtids_missing_at_relay(
+                known.executed.union(known.before_start)
+            )
             more = more.subtract(known.accepted)
             is_former = any(
                 old.server_uuid == info.server_uuid.lower() for old in known.choice.retired
             )
-            if not (is_former or takes_writes(info, is_attached=seen.report.is_attached)):
+            if not (is_former or looks_like_primary(info, is_attached=seen.report.is_attached)):
                 # Ignore a replica's own errant transactions, which do not mean that it is ahead of
                 # the relay.
-                more = more.subtract(own_of(info, more))
+                more = more.subtract(filter_gtids_of_server(info, more))
         has = self._relay.state.executed.count()
         if not more or not (wants_replica_as_source(seen.known) or self._link().read_only):
             monitor.ahead_since = None
         elif monitor.ahead_since is None or monitor.ahead_since[1] != has:
             monitor.ahead_since = trio.current_time(), has
 
-    def _context(self, config: SourceConfig, monitor: AddressMonitor) -> Context:
-        health, source, former = self.health(config), self._chosen(config).source, None
+    def _build_decision_context(self, config: SourceConfig, monitor: AddressMonitor) -> Context:
+        health, source, former = (
+            self.health(config),
+            self._current_source_monitor(config).source,
+            None,
+        )
         if source is not None and health != "lost":
             report = source.report
             info = report.info if self._link().is_running else None
@@ -410,7 +428,7 @@ class Monitor:
         )
 
 
-def _has_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
+def _has_replication_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
     """Return whether a server's replication is stopped. Without REPLICATION CLIENT, stopped
     replication looks like no replication.
     """
@@ -436,13 +454,13 @@ def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
         subject=address,
         text=f"{address}, a former source, replicates with semi-sync still on, so its applier "
         "waits for acknowledgements",
-        action=f"kingbus source rejoin {shell_word(address)} --as USER",
+        action=f"kingbus source rejoin {quote_shell_word(address)} --as USER",
     )
 
 
-def divergence(address: str, decision: Decision) -> Problem:
+def build_divergence_problem(address: str, decision: Decision) -> Problem:
     """Convert a decision about diverged histories to a problem. Its action lists all remedies,
     because each may lose data.
     """
-    text = decision.text_about(address)
+    text = decision.format_text_with_address(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)

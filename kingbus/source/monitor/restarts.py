@@ -11,9 +11,9 @@ from typing import Literal, TypeAlias
 
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.server_info import POSITION
-from kingbus.source.choice.decision import missing_at
-from kingbus.source.choice.history import Difference, kind_of
+from kingbus.servers.server_info import POSITION_MODE
+from kingbus.source.choice.decision import find_missing_gtids
+from kingbus.source.choice.history import Difference, get_divergence_kind
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
@@ -56,7 +56,7 @@ class RestartDetector:
             return found
         known = self._inquiry.known(login)
         _, info = await self._inquiry.ask(login, connection)
-        is_lacking = login.config.mode != POSITION and bool(missing_at(known, info))
+        is_lacking = login.config.mode != POSITION_MODE and bool(find_missing_gtids(known, info))
         return replace(found, identity=info.server_uuid.lower(), is_lacking=is_lacking)
 
     def doubt(self, process: ServerProcess) -> UnverifiedReason | None:
@@ -75,11 +75,11 @@ class RestartDetector:
         is_known = process.started <= newest.start.created or process.started < written
         if is_known and not is_stranger:
             return None
-        if process.is_lacking or self.has_lost(process.identity):
+        if process.is_lacking or self.has_lost_transactions(process.identity):
             return "unfit-stranger" if is_stranger else "lacking"
         return "stranger" if is_stranger else "restarted"
 
-    def has_lost(self, identity: str) -> bool:
+    def has_lost_transactions(self, identity: str) -> bool:
         """Whether the receiver has recorded that this server lost or replaced transactions."""
         differs = self._records.differing().get(identity)
-        return differs is not None and kind_of(differs) != Difference.WITHOUT_GTIDS
+        return differs is not None and get_divergence_kind(differs) != Difference.WITHOUT_GTIDS

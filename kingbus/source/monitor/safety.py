@@ -11,21 +11,25 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import SWITCH_ON, TIMEOUT_SECONDS_MIN, waits_longer
-from kingbus.state.promotion import BEGUN, CALLING_OFF
+from kingbus.servers.semi_sync import (
+    ENABLE_SEMI_SYNC_COMMAND,
+    SAFE_TIMEOUT_SECONDS_MIN,
+    blocks_commits_at_least,
+)
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 
-LAG_SECONDS: Final = 5
+UNSAFE_LAG_SECONDS: Final = 5
 """The lag that counts as a known loss of commits without semi-sync. A smaller lag is normal, since
 some commits are always in transit.
 """
-NOTICE_SECONDS: Final = 5.0
+CRASH_DETECTION_SECONDS: Final = 5.0
 """The time within which a crash of the source is noticed. A shorter gap in contact is no evidence
 that the source ran without the relay.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Safety:
+class CommitSafety:
     """Whether confirmed commits are safe in the relay, or else why they are not, as stored in
     `SourceChoice`.
 
@@ -36,18 +40,18 @@ class Safety:
     unsafe: str = ""
 
     @classmethod
-    def of(cls, choice: SourceChoice) -> "Safety":
+    def of(cls, choice: SourceChoice) -> "CommitSafety":
         return cls(is_safe=choice.is_safe, unsafe=choice.unsafe)
 
 
-def is_holding(breach: Problem | None) -> bool:
+def are_commits_held_back(breach: Problem | None) -> bool:
     """Tell whether semi-sync fails in a way that holds commits back instead of confirming them."""
     return breach is not None and breach.code == "commits-wait"
 
 
-def with_semi_sync(
-    before: Safety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
-) -> Safety:
+def assess_safety_with_semi_sync(
+    before: CommitSafety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
+) -> CommitSafety:
     """Return the safety record that follows from a poll of a semi-sync source.
 
     `holds` says whether commits wait for the relay from now on, or is None if that is unknown.
@@ -55,24 +59,24 @@ def with_semi_sync(
     began to wait.
     """
     # If commits are blocked, stop promising that they are safe, but record no loss either.
-    if is_holding(breach):
-        return Safety(unsafe=before.unsafe)
+    if are_commits_held_back(breach):
+        return CommitSafety(unsafe=before.unsafe)
     if breach is not None:
-        return Safety(unsafe=breach.cause)
-    return Safety(is_safe=True) if holds and has_caught_up else before
+        return CommitSafety(unsafe=breach.cause)
+    return CommitSafety(is_safe=True) if holds and has_caught_up else before
 
 
-def without_semi_sync(before: Safety, *, seconds_behind: int | None) -> Safety:
+def assess_safety_when_async(before: CommitSafety, *, seconds_behind: int | None) -> CommitSafety:
     """Return the safety record that follows from a poll of a source whose commits the relay does
     not acknowledge.
     """
-    if seconds_behind is None or 0 < seconds_behind < LAG_SECONDS:
-        return Safety(unsafe=before.unsafe)
-    lagging = f"the relay was {LAG_SECONDS} s or more behind, without semi-sync"
-    return Safety(unsafe=lagging if seconds_behind else "")
+    if seconds_behind is None or 0 < seconds_behind < UNSAFE_LAG_SECONDS:
+        return CommitSafety(unsafe=before.unsafe)
+    lagging = f"the relay was {UNSAFE_LAG_SECONDS} s or more behind, without semi-sync"
+    return CommitSafety(unsafe=lagging if seconds_behind else "")
 
 
-def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
+def safe_semi_sync_settings(choice: SourceChoice) -> Mapping[str, str]:
     """Return the semi-sync settings under which the log says that commits are safe, or nothing if
     commits are not safe.
 
@@ -84,7 +88,9 @@ def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
     return dict(choice.semi_sync) or next((dict(old.semi_sync) for old in choice.retired), {})
 
 
-def keeps_settings(choice: SourceChoice, *, is_read_only: bool, is_enabled: bool) -> bool:
+def should_keep_semi_sync_settings(
+    choice: SourceChoice, *, is_read_only: bool, is_enabled: bool
+) -> bool:
     """Return whether the stored semi-sync settings should be kept, regardless of what the source
     shows now.
 
@@ -96,13 +102,17 @@ def keeps_settings(choice: SourceChoice, *, is_read_only: bool, is_enabled: bool
     return is_read_only and was_enabled and (choice.is_safe or not is_enabled)
 
 
-def after_error(choice: SourceChoice) -> Safety:
+def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
     """Return the safety record that applies after the receiver has stopped pulling from a source
     that is still running.
     """
-    if choice.unsafe or waits_longer(safe_settings(choice), TIMEOUT_SECONDS_MIN):
-        return Safety.of(choice)
-    return Safety(unsafe="the receiver had stopped with an error, and commits did not wait for it")
+    if choice.unsafe or blocks_commits_at_least(
+        safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN
+    ):
+        return CommitSafety.of(choice)
+    return CommitSafety(
+        unsafe="the receiver had stopped with an error, and commits did not wait for it"
+    )
 
 
 def note_unsafe(choice: SourceChoice, reason: str) -> None:
@@ -113,8 +123,8 @@ def note_unsafe(choice: SourceChoice, reason: str) -> None:
     safe again once it has seen semi-sync working and has caught up.
     """
     choice.is_safe, choice.unsafe = False, choice.unsafe or reason
-    if choice.promotion.state == BEGUN and choice.promotion.is_cut_off:
-        choice.promotion.state = CALLING_OFF
+    if choice.promotion.state == PROMOTION_BEGUN and choice.promotion.is_cut_off:
+        choice.promotion.state = PROMOTION_CALLING_OFF
 
 
 def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: float) -> str:
@@ -124,16 +134,16 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
     `unseen_seconds` is how long the source may have run without the relay. A silent source may
     still be running behind a network partition.
     """
-    if choice.unsafe or waits_longer(safe_settings(choice), unseen_seconds):
+    if choice.unsafe or blocks_commits_at_least(safe_semi_sync_settings(choice), unseen_seconds):
         return choice.unsafe
     if not config.started:
         return "the receiver was stopped, and commits did not wait for it"
-    if safe_settings(choice) and unseen_seconds > NOTICE_SECONDS:
+    if safe_semi_sync_settings(choice) and unseen_seconds > CRASH_DETECTION_SECONDS:
         return "it may have run without the relay for longer than its semi-sync waits"
     return ""
 
 
-def guard_obstacle(choice: SourceChoice, config: SourceConfig | None) -> str:
+def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | None) -> str:
     """Return why a guard may not replace the source without an operator, or "" if a failover would
     lose nothing.
 
@@ -143,11 +153,14 @@ def guard_obstacle(choice: SourceChoice, config: SourceConfig | None) -> str:
     if config is None or not config.started:
         return "the receiver is stopped"
     if not config.semi_sync:
-        return f"without semi-sync a failover may lose commits (`{SWITCH_ON}`)"
+        return f"without semi-sync a failover may lose commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
     if choice.unsafe:
         return f"confirmed commits are not safe: {choice.unsafe}"
     if not choice.is_safe:
         return "the relay has not seen yet that confirmed commits are safe"
-    if not waits_longer(safe_settings(choice), TIMEOUT_SECONDS_MIN):
-        return f"a source that is cut off would go on to confirm commits (`{SWITCH_ON}`)"
+    if not blocks_commits_at_least(safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN):
+        return (
+            "a source that is cut off would go on to confirm "
+            f"commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
+        )
     return ""

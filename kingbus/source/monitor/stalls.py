@@ -7,10 +7,14 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import ACKNOWLEDGE, CONNECT_DIRECTLY, SWITCH_ON
+from kingbus.servers.semi_sync import (
+    CONNECT_DIRECTLY_ADVICE,
+    ENABLE_RELAY_ACKS_COMMAND,
+    ENABLE_SEMI_SYNC_COMMAND,
+)
 from kingbus.servers.server_info import SourcePoll
 
-POLLS_KEPT: Final = 4
+POLL_HISTORY_LENGTH: Final = 4
 """How many polls of the source are kept. They span three seconds, whereas a change of leader blocks
 commits for only one second.
 """
@@ -26,13 +30,13 @@ def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
     )
 
 
-def lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
+def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
     """Report a source that does not get the acknowledgements of a relay that has sent them all.
 
     One acknowledgement would release its commits, or end its asynchronous replication.
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
-    if len(states) < POLLS_KEPT or not all(
+    if len(states) < POLL_HISTORY_LENGTH or not all(
         state.is_enabled and state.needed == 1 and state.clients for state in states
     ):
         return None
@@ -48,14 +52,15 @@ def lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem
         subject=address,
         text=f"{effect}: {cause}",
         cause=cause,
-        action=CONNECT_DIRECTLY,
+        action=CONNECT_DIRECTLY_ADVICE,
         advice="a proxy such as MySQL Router passes the binary log on, but no acknowledgements. "
-        f"So {CONNECT_DIRECTLY}. If the relay has that address already, the same commands give it "
+        f"So {CONNECT_DIRECTLY_ADVICE}. If the relay has that "
+        "address already, the same commands give it "
         "a new connection",
     )
 
 
-def stall(
+def diagnose_waiting_commits(
     address: str, pulses: Sequence[SourcePoll], *, acknowledges: bool, unsent: GtidSet
 ) -> Problem | None:
     """Return a problem that explains why commits wait at the source, or None if they do not wait.
@@ -74,20 +79,20 @@ def stall(
     if len(pulses) < 2 or pulses[-1].read_only:
         return None
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync is not None]
-    if all(pulse.semi_sync and pulse.semi_sync.lacks_acknowledger for pulse in pulses[-2:]):
+    if all(pulse.semi_sync and pulse.semi_sync.lacks_semi_sync_replicas for pulse in pulses[-2:]):
         last = states[-1]
         if not acknowledges:
             text = "it has semi-sync on, and the relay does not acknowledge"
-            return problem(text, ACKNOWLEDGE)
+            return problem(text, ENABLE_RELAY_ACKS_COMMAND)
         if last.needed == 1:
-            return problem("the relay attached before it had semi-sync", SWITCH_ON)
+            return problem("the relay attached before it had semi-sync", ENABLE_SEMI_SYNC_COMMAND)
         return problem(
             f"it needs {last.needed} acknowledgements, and has {last.clients} semi-sync replica(s)",
             "start the source's other semi-sync replicas",
             "start the source's other semi-sync replicas, or lower "
             f"{last.variable('wait_for_replica_count')} there, but not below 1",
         )
-    if len(pulses) < POLLS_KEPT:
+    if len(pulses) < POLL_HISTORY_LENGTH:
         return None
     if unsent and all(pulse.logging.contains(unsent) for pulse in pulses):
         return problem(

@@ -24,12 +24,17 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.group import MEMBERS, Group, reason_to_leave, with_group
-from kingbus.servers.server_info import POSITION, SourceInfo, SourcePoll, SourceSettings
-from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.flavors.mariadb import with_applied
+from kingbus.servers.group import (
+    GROUP_MEMBERS_KEY,
+    ReplicationGroup,
+    add_group_to_variables,
+    reason_to_leave_member,
+)
+from kingbus.servers.server_info import POSITION_MODE, SourceInfo, SourcePoll, SourceSettings
+from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
 from kingbus.source.monitor.address import AddressMonitor
-from kingbus.source.monitor.group_role import OtherMemberError, role_choice
+from kingbus.source.monitor.group_role import SwitchGroupMemberError, build_group_role_variable
 from kingbus.source.monitor.stalls import are_commits_stuck
 from kingbus.state.by_position import inherited_settings
 from kingbus.state.command import version_needed
@@ -38,13 +43,13 @@ POLL_SECONDS: Final = 1.0
 """The pause between checks for a new binlog file, and between polls of the source's semi-sync and
 read-only state.
 """
-SWITCH_SECONDS: Final = 0.05
+ACK_REQUEST_POLL_SECONDS: Final = 0.05
 ASK_SECONDS: Final = 10.0
-GROUP_SECONDS: Final = 2.0
+GROUP_QUERY_PAUSE_SECONDS: Final = 2.0
 """The pause between queries of a source that belongs to a replication group. It is short, because
 with semi-sync a newly elected primary waits until the relay has switched to it.
 """
-INTERVALS_PER_SECOND: Final = 1000
+GTID_INTERVALS_PER_PAUSE_SECOND: Final = 1000
 """How many GTID intervals add one second to the pause between checks of the source's binary log.
 The source sends its complete GTID set for each check, so a large set is checked less often.
 """
@@ -86,7 +91,7 @@ class SourceWatch:
         changed: Callable[[SourceSettings], None],
         pulsed: Callable[[SourcePoll], Awaitable[None]],
         asked: Callable[[], int],
-        follow: Callable[[Group | None], Awaitable[None]],
+        follow: Callable[[ReplicationGroup | None], Awaitable[None]],
         identity: tuple[int, str],
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
@@ -107,7 +112,7 @@ class SourceWatch:
         self._session = session
         self._info = info
         self._had = relay.state.executed.subtract(relay.state.given_up)
-        self._position = relay.state.position_to_ask
+        self._position = relay.state.mariadb_resume_position
         """The MariaDB position that the source had at the last check of its binary log. `_had`
         holds the corresponding GTID set.
         """
@@ -145,7 +150,7 @@ class SourceWatch:
             connection = await self._monitor.connection(self._connect, retry_seconds=ASK_SECONDS)
             try:
                 await self._ask(connection)
-            except (SemiSyncInstalledError, LeftGroupError, LogResetError, OtherMemberError):
+            except (SemiSyncInstalledError, LeftGroupError, LogResetError, SwitchGroupMemberError):
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
@@ -163,7 +168,7 @@ class SourceWatch:
         group = self._info.group
         is_member = bool(self._info.group_name if group is None else group.members)
         due_at = trio.current_time() + (
-            min(ASK_SECONDS, GROUP_SECONDS) if is_member else ASK_SECONDS
+            min(ASK_SECONDS, GROUP_QUERY_PAUSE_SECONDS) if is_member else ASK_SECONDS
         )
         while True:
             pulse = await connection.pulse()
@@ -171,7 +176,7 @@ class SourceWatch:
             await self._check_privilege(connection)
             await self._pulsed(pulse)
             is_installed = pulse.semi_sync is not None and not self._info.has_semi_sync
-            if is_installed and self._acknowledges():
+            if is_installed and self._is_semi_sync_configured():
                 raise SemiSyncInstalledError(f"{self._info.address} has semi-sync now")
             if self._reported() != self._registered or self._has_new_file():
                 return
@@ -188,7 +193,7 @@ class SourceWatch:
         query.
         """
         pulses, now = self._monitor.pulses, trio.current_time()
-        is_used = self._acknowledges() and pulses and pulses[-1].semi_sync is not None
+        is_used = self._is_semi_sync_configured() and pulses and pulses[-1].semi_sync is not None
         if is_used and now >= self._privilege_at and not are_commits_stuck(pulses[-2:]):
             self._monitor.lockout = await connection.lockout()
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
@@ -198,12 +203,12 @@ class SourceWatch:
         that the change can be logged at once.
         """
         semi_sync, asked = pulse.semi_sync, self._asked()
-        if semi_sync is None or semi_sync.holds_commits or not self._acknowledges():
+        if semi_sync is None or semi_sync.holds_commits or not self._is_semi_sync_configured():
             await trio.sleep_forever()
         while self._asked() == asked:  # noqa: ASYNC110 - an event would cost on each commit
-            await trio.sleep(SWITCH_SECONDS)
+            await trio.sleep(ACK_REQUEST_POLL_SECONDS)
 
-    def _acknowledges(self) -> bool:
+    def _is_semi_sync_configured(self) -> bool:
         config = self._relay.state.source_config
         return config is not None and config.semi_sync
 
@@ -221,15 +226,15 @@ class SourceWatch:
         """
         while True:
             await self._poll_until_settings_due(connection)
-            await self._register(connection)
+            await self._register_replica_address(connection)
             settings = await connection.settings()
             self._changed(settings)
-            self._check_group(settings.group)
-            await self._check_log(connection)
+            self._check_still_in_group(settings.group)
+            await self._check_binlog_not_reset(connection)
             await self._propose_settings(settings)
             await self._follow(settings.group)
 
-    async def _register(self, connection: SourceConnection) -> None:
+    async def _register_replica_address(self, connection: SourceConnection) -> None:
         """Register the relay's address for replicas at the source, if the address has changed.
 
         Topology tools use this address. MySQL keeps one entry per server id. MariaDB keeps one
@@ -243,33 +248,38 @@ class SourceWatch:
         await connection.register(server_id=server_id, host=now[0], port=now[1])
         self._registered, self._tells = now, True
 
-    def _check_group(self, group: Group | None) -> None:
+    def _check_still_in_group(self, group: ReplicationGroup | None) -> None:
         """Raise LeftGroupError if the replication group goes on without the source."""
         source = self._relay.state.source
         if source is None:
             return
-        reason = reason_to_leave(group, source.variables.get(MEMBERS, "").split(","))
+        reason = reason_to_leave_member(
+            group, source.variables.get(GROUP_MEMBERS_KEY, "").split(",")
+        )
         if reason:
             raise LeftGroupError(f"{source.source_address}: {reason}")
 
-    async def _check_log(self, connection: SourceConnection) -> None:
+    async def _check_binlog_not_reset(self, connection: SourceConnection) -> None:
         """Raise LogResetError if the source lacks transactions that it had at the last check."""
         state, now = self._relay.state, trio.current_time()
         if state.source is None or now < self._checks_at:
             return
-        if state.source.mode == POSITION:
-            await self._check_end(connection)
+        if state.source.mode == POSITION_MODE:
+            await self._check_binlog_end_position(connection)
             return
         had, self._had = self._had, state.executed.subtract(state.given_up)
-        position, self._position = self._position, state.position_to_ask
-        self._checks_at = now + had.interval_count / INTERVALS_PER_SECOND
+        position, self._position = self._position, state.mariadb_resume_position
+        self._checks_at = now + had.interval_count / GTID_INTERVALS_PER_PAUSE_SECOND
         executed, purged, owned = await connection.gtid_sets()
         info = replace(self._info, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
-        info = with_applied(info, state.executed, state.source)
-        if had and (not info.gtid_executed or sets_of(info).lost_by(had, state.source, position)):
+        info = include_unlogged_applied_gtids(info, state.executed, state.source)
+        if had and (
+            not info.gtid_executed
+            or server_gtid_sets(info).find_irrecoverable_gtids(had, state.source, position)
+        ):
             raise LogResetError(f"{info.address}: its binary log was reset, or its end was lost")
 
-    async def _check_end(self, connection: SourceConnection) -> None:
+    async def _check_binlog_end_position(self, connection: SourceConnection) -> None:
         """Raise LogResetError if the source's binary log ends before the relay's copy does."""
         files = self._relay.state.files
         if not files or files[-1].epoch != self._relay.state.epoch:
@@ -283,10 +293,10 @@ class SourceWatch:
         known, config = self._relay.state.source, self._relay.state.source_config
         if known is None or config is None:
             return
-        variables = with_group(
+        variables = add_group_to_variables(
             settings.variables, settings.group, known.variables, found_by=config.addresses[0]
         )
-        variables |= role_choice(
+        variables |= build_group_role_variable(
             known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
         variables |= inherited_settings(known)

@@ -17,7 +17,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.binlog.ingest import IngestStream
-from kingbus.binlog.semi_sync import SemiSyncStream, acknowledgement
+from kingbus.binlog.semi_sync import SemiSyncStream, build_ack_packet
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 
@@ -55,7 +55,8 @@ class Acknowledger:
         self._relay = relay
         self._stream = stream
         self._plain = plain
-        # This is the binlog range that the source had left out at the last call of `handed_on`.
+        # This is the binlog range that the source had left out at the last call of
+        # `record_transactions_proposed`.
         self._skipped: tuple[str, int, int] | None = None
         self._session = session
         self._metrics = counts
@@ -84,7 +85,7 @@ class Acknowledger:
         return self._stream.asked
 
     @property
-    def wants(self) -> bool:
+    def is_acknowledgement_wanted(self) -> bool:
         """Whether the source may be waiting for an acknowledgement that has not been scheduled yet.
 
         The source requests no acknowledgement for transactions that it leaves out of the dump, but
@@ -93,7 +94,7 @@ class Acknowledger:
         has_skipped = self.is_active and self._plain.skipped not in {None, self._skipped}
         return self._stream.is_asked or has_skipped
 
-    def handed_on(self, *, is_applied: bool) -> None:
+    def record_transactions_proposed(self, *, is_applied: bool) -> None:
         """Record that every complete transaction read so far is in a batch that will be
         acknowledged.
 
@@ -103,7 +104,7 @@ class Acknowledger:
         """
         stream = self._stream
         self.write_metrics()
-        is_requested, self._skipped = self.wants, self._plain.skipped
+        is_requested, self._skipped = self.is_acknowledgement_wanted, self._plain.skipped
         if is_applied and self.is_active and not self._has_begun:
             # A dump by GTID set omits the transactions that the relay has, but the source may have
             # been waiting for their acknowledgement since the last leader died.
@@ -132,15 +133,15 @@ class Acknowledger:
             self._is_due = True
             return
         state = self._relay.state
-        if state.session != self._session or not state.holds_epoch:
+        if state.session != self._session or not state.has_file_of_current_source:
             # Send nothing, because the position would belong to another source, whose binlog files
             # may have the same names.
             return
         file_name, position = state.visible.file_name, state.visible.position
         if self._skipped is not None and self._skipped[:2] == (file_name, position):
             position = self._skipped[2]
-        packet = acknowledgement(file_name, position)
-        if rest := packet[self._connection.send_steady(packet) :]:
+        packet = build_ack_packet(file_name, position)
+        if rest := packet[self._connection.send_without_waiting(packet) :]:
             self._unsent = rest, file_name, position
             self._has_unsent.set()
         else:

@@ -12,19 +12,19 @@ from kingbus.binlog.ingest import IngestedBatch, IngestStream
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.binlog.steady_parser import SteadyBatch
 
-RECENT_SECONDS: Final = 2.5
+CAUGHT_UP_VALID_SECONDS: Final = 2.5
 """How long the receiver counts as caught up after a heartbeat or a fresh event. An idle source
 sends a heartbeat every second.
 """
-PROMPT_SECONDS: Final = 2.0
+FRESH_EVENT_AGE_SECONDS: Final = 2.0
 """The age up to which an event counts as fresh. The limit allows for timestamps being rounded down
 to seconds.
 """
-STEP_SECONDS: Final = 5.0
+CLOCK_JUMP_THRESHOLD_SECONDS: Final = 5.0
 """The jump in the age of binlog events that is attributed to a changed clock, because real
 replication lag grows gradually.
 """
-VERSIONS_SECONDS: Final = 0.1
+VERSION_CHECK_INTERVAL_SECONDS: Final = 0.1
 """How often the fast path for small transactions checks whether all cluster nodes understand the
 field with the time of receipt.
 """
@@ -38,25 +38,25 @@ class CaughtUpTracker:
         self._seen_at: float | None = None
 
     def is_over(self, now: float) -> bool:
-        return self._seen_at is not None and 0 <= now - self._seen_at <= RECENT_SECONDS
+        return self._seen_at is not None and 0 <= now - self._seen_at <= CAUGHT_UP_VALID_SECONDS
 
     def note_heartbeat(self, now: float) -> None:
         self._seen_at = now
 
-    def note_events(self, now: float, stamped: int) -> None:
+    def record_event_timestamp(self, now: float, stamped: int) -> None:
         """Record that the newest event read at time `now` has the timestamp `stamped`."""
         age = now - stamped
-        if -PROMPT_SECONDS <= age - self._usual_age <= PROMPT_SECONDS:
+        if -FRESH_EVENT_AGE_SECONDS <= age - self._usual_age <= FRESH_EVENT_AGE_SECONDS:
             self._seen_at = now
             return
         off = min(abs(age - self._usual_age), abs(age - self._stepped_age))
-        if off <= PROMPT_SECONDS:
+        if off <= FRESH_EVENT_AGE_SECONDS:
             self._seen_at = now
-        elif off > STEP_SECONDS and self.is_over(now):
+        elif off > CLOCK_JUMP_THRESHOLD_SECONDS and self.is_over(now):
             self._stepped_age = age
 
 
-class DatedStream(IngestStream):
+class TimestampedIngestStream(IngestStream):
     """An `IngestStream` that stamps each batch with its time of receipt.
 
     `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it.
@@ -101,7 +101,7 @@ class DatedStream(IngestStream):
         batch = super().take_steady(data, semi_sync, unasked_bytes_max)
         if batch is not None and batch.used:
             now = self._clock()
-            if not 0 <= now - self._asked_at < VERSIONS_SECONDS:
+            if not 0 <= now - self._asked_at < VERSION_CHECK_INTERVAL_SECONDS:
                 self._is_dated, self._asked_at = self._is_understood(), now
             self._date((batch,), now if self._is_dated else 0)
         return batch
@@ -120,4 +120,4 @@ class DatedStream(IngestStream):
             if is_caught_up:
                 batch.meta.caught_up_time = int(now * 1000)
         if batches[-1].meta.transaction_packets:
-            self._catching_up.note_events(now, batches[-1].meta.last_time)
+            self._catching_up.record_event_timestamp(now, batches[-1].meta.last_time)

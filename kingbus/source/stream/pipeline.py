@@ -64,15 +64,15 @@ class Pipeline:
         self.under_way += 1
         await self._node.propose(data, settled=self._settled)
 
-    def handed_on(self) -> None:
+    def record_transactions_proposed(self) -> None:
         """Tell the acknowledger that every complete transaction parsed so far is in flight or
         applied.
         """
         if self._acknowledger is None:
             return
-        if self._acknowledger.wants and self._waiting:
+        if self._acknowledger.is_acknowledgement_wanted and self._waiting:
             self._waiting[-1] = self._waiting[-1][0], True
-        self._acknowledger.handed_on(is_applied=not self._waiting)
+        self._acknowledger.record_transactions_proposed(is_applied=not self._waiting)
 
     def _settled(self, proposal: Proposal) -> None:
         """Handle the outcome of a proposal: the oldest batch was applied, or a batch was lost. This
@@ -83,11 +83,13 @@ class Pipeline:
         sequence, is_awaited = self._waiting[0]
         state = self._relay.state
         if proposal.error is not None:
-            self._fail(proposal.error)
+            self._record_session_failure(proposal.error)
         elif state.session != self._session:
-            self._fail(SessionOverError("the receiver's session is over"))
+            self._record_session_failure(SessionOverError("the receiver's session is over"))
         elif state.next_sequence <= sequence:
-            self._fail(SessionOverError(f"the log refused batch {sequence} of the session"))
+            self._record_session_failure(
+                SessionOverError(f"the log refused batch {sequence} of the session")
+            )
         else:
             if is_awaited and self._acknowledger is not None:
                 self._acknowledger.applied()
@@ -95,7 +97,7 @@ class Pipeline:
             self.under_way -= 1
             self.moved.notify()
 
-    def _fail(self, error: Exception) -> None:
+    def _record_session_failure(self, error: Exception) -> None:
         self._failure = error
         self._failed.set()
 

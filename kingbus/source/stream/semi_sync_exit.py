@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
-from kingbus.binlog.semi_sync import acknowledgement
+from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
-WAKE_SECONDS: Final = 0.05
+WAKE_UP_INTERVAL_SECONDS: Final = 0.05
 """The pause between wake-up packets to the source. It must not be shorter: a wake-up just before
 the new dump is registered would be the last, and MySQL's thread would then sleep for a second.
 """
@@ -22,13 +22,13 @@ HANDOFF_SECONDS_MAX: Final = 1.5
 """The longest time that a former leader keeps its semi-sync connection open for the next leader's
 sake, since there may be no next leader.
 """
-EMPTY_ACKNOWLEDGEMENT: Final = acknowledgement("", 0)
+EMPTY_ACKNOWLEDGEMENT: Final = build_ack_packet("", 0)
 """An acknowledgement for a position before every binlog file, which therefore releases no
 transaction.
 """
 
 
-class Handoff:
+class SemiSyncHandoff:
     """Closes a former leader's semi-sync connections without delaying the source's commits. Its
     tasks run in `nursery`.
     """
@@ -42,18 +42,18 @@ class Handoff:
         """Take over a connection whose dump used semi-sync, and close it soon."""
         assert self.nursery is not None, "the receiver runs"
         self._ended = trio.Event()
-        self.nursery.start_soon(_wake_until_closed, connection, self._ended)
+        self.nursery.start_soon(_send_empty_acks_until_closed, connection, self._ended)
 
     async def ended(self) -> None:
         """Wait until the former leader's semi-sync connection to the source has been closed."""
         await self._ended.wait()
 
 
-async def _wake_until_closed(connection: SourceConnection, ended: trio.Event) -> None:
+async def _send_empty_acks_until_closed(connection: SourceConnection, ended: trio.Event) -> None:
     try:
         with trio.move_on_after(HANDOFF_SECONDS_MAX), suppress(SourceUnreachableError):
             while True:
-                await trio.sleep(WAKE_SECONDS)
+                await trio.sleep(WAKE_UP_INTERVAL_SECONDS)
                 await connection.send(EMPTY_ACKNOWLEDGEMENT)
     finally:
         connection.close()

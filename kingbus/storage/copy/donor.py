@@ -17,7 +17,7 @@ from typing import Final
 
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.storage.copy.errors import StaleOfferError, storage_errors
-from kingbus.storage.copy.offer import INDEX_NAME, IndexFile, Offer, Piece
+from kingbus.storage.copy.offer import ROCKSDB_FILE_PATTERN, IndexFile, Offer, Piece
 from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import DamagedDatabaseError, StorageError
 from kingbus.storage.layout import CHECKPOINT_DIRECTORY, IDENTITY_FILE
@@ -25,7 +25,7 @@ from kingbus.storage.log import LogStore
 from kingbus.storage.snapshot_files import read_start_file
 from kingbus.storage.state_store import StateStore
 
-TABLE_END_BYTES: Final = 4096
+SST_FINGERPRINT_BYTES: Final = 4096
 """The number of bytes at the end of a RocksDB table file that are read to identify the file.
 
 These bytes hold the table's properties, including the ids of the database and session that wrote
@@ -69,16 +69,16 @@ class Donor:
             raise StorageError(f"{self._data_dir / IDENTITY_FILE} is missing")
         first, start_file = log.first_index(), read_start_file(self._data_dir, identity)
         written = self._database.applied()
-        with self._checkpoint() as copy:
+        with self._open_database_checkpoint() as copy:
             if copy.installing() is not None:
                 raise StaleOfferError("the donor is installing a snapshot")
             # Compare the applied indexes, because RocksDB silently ignores a truncated MANIFEST
             # file.
             if (applied := copy.applied()) < written:
                 raise DamagedDatabaseError(copy.path, f"it ends at entry {applied}, not {written}")
-            for name in filter(INDEX_NAME.fullmatch, self._files.names(copy.path)):
+            for name in filter(ROCKSDB_FILE_PATTERN.fullmatch, self._files.names(copy.path)):
                 self._held[name] = self._files.open(copy.path / name)
-        index_files = tuple(map(self._index_file, self._held))
+        index_files = tuple(map(self._describe_database_file, self._held))
         start, segments = log.outline()
         if start.index + 1 != first:
             raise StaleOfferError("the donor's log was purged while it prepared its offer")
@@ -95,7 +95,7 @@ class Donor:
         )
         self._pieces = {piece.name: piece for piece in pieces}
         if pieces:
-            self._hold(pieces[-1].name)
+            self._open_offered_segment(pieces[-1].name)
         return Offer(
             cluster_id=identity.cluster_id,
             term=max(log.initial_state()[0].term, applied_term),
@@ -108,7 +108,7 @@ class Donor:
         )
 
     @contextmanager
-    def _checkpoint(self) -> Iterator[StateStore]:
+    def _open_database_checkpoint(self) -> Iterator[StateStore]:
         """Yield a new checkpoint of the database, and unlink its files after the block."""
         path = self._data_dir / CHECKPOINT_DIRECTORY / self._files.random_bytes(8).hex()
         with _checkpointing:
@@ -121,14 +121,14 @@ class Donor:
             finally:
                 shutil.rmtree(path.parent, ignore_errors=True)
 
-    def _index_file(self, name: str) -> IndexFile:
+    def _describe_database_file(self, name: str) -> IndexFile:
         fd = self._held[name]
         size = self._files.size(fd)
-        length = min(size, TABLE_END_BYTES) if name.endswith(".sst") else size
+        length = min(size, SST_FINGERPRINT_BYTES) if name.endswith(".sst") else size
         digest = hashlib.blake2b(self._files.pread(fd, length, size - length), digest_size=16)
         return IndexFile(name=name, size=size, digest=digest.hexdigest())
 
-    def _hold(self, name: str) -> None:
+    def _open_offered_segment(self, name: str) -> None:
         piece = self._pieces.get(name)
         fd = self._log.open_segment(piece.header) if piece else None
         if fd is None:
@@ -144,12 +144,12 @@ class Donor:
         """
         with self._lock, storage_errors(f"read {name}"):
             if name not in self._held:
-                self._hold(name)
+                self._open_offered_segment(name)
                 self._reading.append(name)
                 # The previous segment stays open, because reads can arrive out of order, and the
                 # log may have packed or purged that segment in the meantime.
                 if len(self._reading) > 2:
-                    self._files.close_removed(self._held.pop(self._reading.pop(0)))
+                    self._files.close_deleted_file(self._held.pop(self._reading.pop(0)))
             if name not in self._pieces:
                 return self._files.pread(self._held[name], length, offset)
             length = max(0, min(length, self._pieces[name].size - offset))
@@ -164,7 +164,7 @@ class Donor:
         data would get.
         """
         if not index:
-            with storage_errors("check the database"), self._checkpoint() as copy:
+            with storage_errors("check the database"), self._open_database_checkpoint() as copy:
                 copy.verify()
             return
         for piece in self.offer.segments:
@@ -189,4 +189,4 @@ class Donor:
         with self._lock:
             self._pieces = {}
             while self._held:
-                self._files.close_removed(self._held.popitem()[1])
+                self._files.close_deleted_file(self._held.popitem()[1])

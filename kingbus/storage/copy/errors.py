@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kingbus.storage.errors import NoRoomError, StorageError
-from kingbus.storage.files import is_no_room
+from kingbus.storage.files import is_out_of_disk_space
 
 
 class StaleOfferError(StorageError):
@@ -39,5 +39,5 @@ def storage_errors(action: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        kind = NoRoomError if is_no_room(error) else StorageError
+        kind = NoRoomError if is_out_of_disk_space(error) else StorageError
         raise kind(f"cannot {action}: {error}") from error

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kingbus.raft.types import HardState
-from kingbus.storage.appender import pack_head
+from kingbus.storage.appender import encode_segment_head
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError, storage_errors
 from kingbus.storage.copy.offer import Offer
@@ -16,14 +16,19 @@ from kingbus.storage.copy.plan import make_plan
 from kingbus.storage.copy.staged import StagedFiles, read_offer_file
 from kingbus.storage.crash_scan import FoundLog, check_tail, find_log, rewrite_unsynced_tail
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.files import FileSystem, LocalFileSystem, opened, write_new
+from kingbus.storage.files import (
+    FileSystem,
+    LocalFileSystem,
+    open_descriptor,
+    write_and_sync_new_file,
+)
 from kingbus.storage.layout import LOG_START_FILE
-from kingbus.storage.record import HEADER, HEADER_BYTES
-from kingbus.storage.replay import Replay
+from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT
+from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import SegmentHeader, pack_footer, read_footer, segment_name
 from kingbus.storage.snapshot_files import decode_start_file
 from kingbus.storage.stored_entries import StoredEntries
-from kingbus.storage.switch import Switch
+from kingbus.storage.switch import AtomicFileChanges
 
 
 def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
@@ -38,7 +43,7 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
     with storage_errors("install the copy"):
         if read_offer_file(staged.complete) != offer:
             raise StaleOfferError("the copy of this offer is not complete")
-        switch = _prepare(files, directory, offer, staged)
+        switch = _plan_file_operations(files, directory, offer, staged)
         switch.move(staged.state, directory.state_path)
         switch.remove(staged.path)
         switch.perform(files)
@@ -62,7 +67,7 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
         empty = staged.path / "empty"
         files.make_directory(empty)
         at_start = replace(offer, applied=start.index, applied_term=start.term)
-        switch = _prepare(files, directory, at_start, staged)
+        switch = _plan_file_operations(files, directory, at_start, staged)
         switch.move(empty, directory.state_path)
         switch.perform(files)
 
@@ -73,7 +78,7 @@ class _ClosedLog(StoredEntries):
     def __init__(self, files: FileSystem, found: FoundLog) -> None:
         super().__init__(files=files, cache_bytes=0, keys=Keyring())
         active, replay = found.segments[-1], found.replay
-        with opened(files, active.path, write=True) as fd:
+        with open_descriptor(files, active.path, write=True) as fd:
             check_tail(files, fd, active, replay)
             rewrite_unsynced_tail(files, fd, active, replay)
             files.fsync(fd)
@@ -83,9 +88,9 @@ class _ClosedLog(StoredEntries):
         self._pool.close()  # Keep no file descriptor open.
 
 
-def _prepare(
+def _plan_file_operations(
     files: FileSystem, directory: DataDirectory, offer: Offer, staged: StagedFiles
-) -> Switch:
+) -> AtomicFileChanges:
     """Return the file operations that turn the local log into the new log.
 
     This function itself writes only to the staging directory.
@@ -104,7 +109,7 @@ def _prepare(
         previous_end=0,
         segment_id=files.random_bytes(16),
     )
-    switch = Switch(directory.path)
+    switch = AtomicFileChanges(directory.path)
     before = plan.own[-1].header if plan.own else None
     source = log_path / plan.own[-1].name if plan.own else log_path
     for sequence, piece in enumerate((*plan.copied, None), active.sequence + 1):
@@ -113,7 +118,7 @@ def _prepare(
         if before is not None:
             end, footer = _segment_end_and_footer(files, source, before, header, found)
             if footer:
-                switch.write(_path(log_path, before), end, footer, is_end=True)
+                switch.write(_get_segment_path(log_path, before), end, footer, is_end=True)
             # If the previous segment was rewritten in compact (packed) form, `previous_end` must
             # keep that segment's original size.
             if before.packed:
@@ -128,28 +133,32 @@ def _prepare(
         )
         if piece is not None:
             source = staged.verified(piece)
-            switch.write(_path(log_path, before), 0, before.pack()[0])
+            switch.write(_get_segment_path(log_path, before), 0, before.pack()[0])
         else:
             source = staged.path / "head"
             conf = max(found.replay.log_start, offer.start, key=lambda each: each.conf_index)
             start = replace(conf, index=offer.start.index, term=offer.start.term)
-            write_new(files, source, pack_head(before, start, _hard_state(state, offer))[0])
-        switch.move(source, _path(log_path, before))
+            write_and_sync_new_file(
+                files,
+                source,
+                encode_segment_head(before, start, _hard_state_after_copy(state, offer))[0],
+            )
+        switch.move(source, _get_segment_path(log_path, before))
     kept = {piece.name for piece in plan.own}
     for segment in found.segments:
         if segment.path.name not in kept:
             switch.remove(segment.path)
     if offer.start_file:
-        write_new(files, staged.path / LOG_START_FILE, offer.start_file)
+        write_and_sync_new_file(files, staged.path / LOG_START_FILE, offer.start_file)
         switch.move(staged.path / LOG_START_FILE, directory.path / LOG_START_FILE)
     return switch
 
 
-def _path(log_path: Path, header: SegmentHeader) -> Path:
+def _get_segment_path(log_path: Path, header: SegmentHeader) -> Path:
     return log_path / segment_name(header.sequence, header.first_index)
 
 
-def _hard_state(own: HardState, offer: Offer) -> HardState:
+def _hard_state_after_copy(own: HardState, offer: Offer) -> HardState:
     """Return the Raft term, vote and commit index that this node has after installing another
     node's files.
 
@@ -169,12 +178,12 @@ def _segment_end_and_footer(
     The footer is empty if the existing footer stays valid. Entries that the next segment also
     contains are cut off, because they would otherwise count twice against the reserve.
     """
-    with opened(files, path) as fd:
+    with open_descriptor(files, path) as fd:
         is_active = path == own.segments[-1].path
         if not is_active and (closed := read_footer(files, fd)) is not None:
             (index, end), footer = closed, b""
         else:
-            replay = own.replay if is_active else Replay(files, fd, path, header).run()
+            replay = own.replay if is_active else SegmentScanner(files, fd, path, header).run()
             index, end = replay.index, replay.end
             footer = pack_footer(index, end, replay.previous)
         last = after.first_index - 1
@@ -182,5 +191,7 @@ def _segment_end_and_footer(
             raise UnfitOfferError(f"the copy does not continue entry {last} of {path}")
         if (shorter := index.shortened(after.first_index)) is not None:
             index, end = shorter
-            footer = pack_footer(index, end, HEADER.unpack(files.pread(fd, HEADER_BYTES, end))[1])
+            footer = pack_footer(
+                index, end, RECORD_HEADER_STRUCT.unpack(files.pread(fd, HEADER_BYTES, end))[1]
+            )
     return end, footer

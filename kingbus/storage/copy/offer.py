@@ -16,13 +16,13 @@ from kingbus.storage.copy.errors import UnfitOfferError
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import SegmentHeader, segment_name
 
-INDEX_NAME: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
+ROCKSDB_FILE_PATTERN: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
 """Matches the files of a RocksDB checkpoint that are copied. The recipient uses its own OPTIONS
 file.
 """
-DECODED_BYTES_MAX: Final = 32 << 20
-_NUMBERS: Final = range(1 << 64)
-_UNREADABLE: Final = (
+DECODED_OFFER_BYTES_MAX: Final = 32 << 20
+_UINT64_RANGE: Final = range(1 << 64)
+_OFFER_DECODING_ERRORS: Final = (
     *(ValueError, TypeError, KeyError, RecursionError),
     *(zlib.error, struct.error, DecodeError),
 )
@@ -104,11 +104,11 @@ class Offer:
         Raises UnfitOfferError, also for an offer with fields of a later version.
         """
         try:
-            fields = json.loads(zlib.decompressobj().decompress(data, DECODED_BYTES_MAX))
+            fields = json.loads(zlib.decompressobj().decompress(data, DECODED_OFFER_BYTES_MAX))
             fields |= {
                 "start": LogStart.unpack(bytes.fromhex(fields["start"])),
                 "start_file": bytes.fromhex(fields["start_file"]),
-                "segments": tuple(_piece(**each) for each in fields["segments"]),
+                "segments": tuple(_decode_offered_segment(**each) for each in fields["segments"]),
                 "index_files": tuple(IndexFile(**each) for each in fields["index_files"]),
             }
             offer = cls(**fields)
@@ -117,14 +117,14 @@ class Offer:
                 _check_fields(each)
             for header in headers:
                 header.pack()  # An invalid header must fail now, not when it is written.
-            if not all(INDEX_NAME.fullmatch(each.name) for each in offer.index_files):
+            if not all(ROCKSDB_FILE_PATTERN.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("it names a file that is not part of a database")
-        except _UNREADABLE as error:
+        except _OFFER_DECODING_ERRORS as error:
             raise UnfitOfferError(f"the donor's offer cannot be read: {error}") from None
         return offer
 
 
-def _piece(header: dict[str, Any], stop: int, size: int) -> Piece:
+def _decode_offered_segment(header: dict[str, Any], stop: int, size: int) -> Piece:
     header["segment_id"] = bytes.fromhex(header["segment_id"])
     return Piece(header=SegmentHeader(**header), stop=stop, size=size)
 
@@ -135,16 +135,16 @@ def _check_fields(record: object) -> None:
     A dataclass accepts anything, so a wrong value would otherwise fail in the middle of the copy.
     """
     record_type: type = type(record)
-    for name, kind in _plain_fields(record_type).items():
+    for name, kind in _get_scalar_field_types(record_type).items():
         value = getattr(record, name)
-        is_misfit_number = type(value) is int and value not in _NUMBERS
+        is_misfit_number = type(value) is int and value not in _UINT64_RANGE
         is_misfit_flag = isinstance(value, bool) and kind is not bool
         if not isinstance(value, kind) or is_misfit_number or is_misfit_flag:
             raise ValueError(f"its field {name} is not valid")
 
 
 @cache
-def _plain_fields(record_type: type) -> dict[str, Any]:
+def _get_scalar_field_types(record_type: type) -> dict[str, Any]:
     """Return the types of a dataclass's fields, except for tuples and other dataclasses."""
     return {
         name: kind

@@ -15,11 +15,11 @@ from typing import Final
 
 from kingbus.storage.copy.offer import Offer, Piece
 from kingbus.storage.errors import StorageError
-from kingbus.storage.files import FileSystem, opened
+from kingbus.storage.files import FileSystem, open_descriptor
 from kingbus.storage.layout import COPY_DIRECTORY, STATE_DIRECTORY
 from kingbus.storage.segment import read_footer, read_header
 
-PART: Final = ".part"
+PARTIAL_FILE_SUFFIX: Final = ".part"
 
 
 class StagedFiles:
@@ -38,7 +38,10 @@ class StagedFiles:
     def part(self, piece: Piece) -> Path:
         """Return the path of the partial file into which a segment is received."""
         header = piece.header
-        return self.path / f"{self._cluster_id:x}-{header.segment_id.hex()}-{header.version}{PART}"
+        return (
+            self.path / f"{self._cluster_id:x}-{header.segment_id.hex()}-{header.version}"
+            f"{PARTIAL_FILE_SUFFIX}"
+        )
 
     def verified(self, piece: Piece) -> Path:
         """Return the path at which a verified segment waits to be installed."""
@@ -51,7 +54,7 @@ class StagedFiles:
         files, found = self._files, []
         for path in self.path.glob("*.*.*.segment"):
             _, stop, name = path.name.split(".", 2)
-            with suppress(StorageError, ValueError), opened(files, path) as fd:
+            with suppress(StorageError, ValueError), open_descriptor(files, path) as fd:
                 header = read_header(files, fd, Path(name))
                 piece = Piece(header=header, stop=int(stop), size=files.size(fd))
                 if self.verified(piece) == path and read_footer(files, fd) is not None:

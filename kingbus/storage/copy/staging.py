@@ -16,7 +16,7 @@ from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import DamagedCopyError, UnfitOfferError, storage_errors
 from kingbus.storage.copy.offer import IndexFile, Offer, Piece
 from kingbus.storage.copy.plan import Plan, make_plan
-from kingbus.storage.copy.staged import PART, StagedFiles, read_offer_file
+from kingbus.storage.copy.staged import PARTIAL_FILE_SUFFIX, StagedFiles, read_offer_file
 from kingbus.storage.database import directory_bytes
 from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import (
@@ -24,15 +24,15 @@ from kingbus.storage.errors import (
     DamagedDatabaseError,
     NewerFormatError,
 )
-from kingbus.storage.files import LocalFileSystem, remove_tree, write_all, write_new
-from kingbus.storage.layout import COPY_DIRECTORY, STATE_DIRECTORY, SWITCH_FILE
+from kingbus.storage.files import LocalFileSystem, remove_tree, write_all, write_and_sync_new_file
+from kingbus.storage.layout import COPY_DIRECTORY, PENDING_OPERATIONS_FILE, STATE_DIRECTORY
 from kingbus.storage.log import LogStore
-from kingbus.storage.replay import Replay
+from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import pack_footer, read_footer
 from kingbus.storage.snapshot_files import decode_start_file
 from kingbus.storage.state_store import StateStore
 
-SYNC_BYTES: Final = 4 << 20
+FSYNC_INTERVAL_BYTES: Final = 4 << 20
 """A received file is synced after this many bytes, so that a commit's sync never waits behind more
 data.
 """
@@ -76,8 +76,8 @@ class Staging:
         with storage_errors("prepare the copy"):
             verified, commit = self._reusable_segments(), log.initial_state()[0].commit
             plan = make_plan(offer, log, commit, verified, offer.segments)
-            can_trim = self._can_trim()
-            if self._peak_bytes(plan) > log.reserve_bytes and not can_trim:
+            can_trim = self._can_drop_purged_entries()
+            if self._estimate_peak_disk_bytes(plan) > log.reserve_bytes and not can_trim:
                 # Reuse only the segments that are still offered, to save space. Segments from
                 # earlier attempts may overlap, or the sending node may have compacted them since.
                 offered = set(map(self._staged.verified, offer.segments))
@@ -90,12 +90,12 @@ class Staging:
             if not self.needs_trim:
                 if lack := self._describe_space_shortage(plan):
                     raise UnfitOfferError(lack)
-                self._keep_segments(plan, verified)
-                self._keep_index()
+                self._reuse_staged_segments(plan, verified)
+                self._reuse_staged_database()
                 if offer.segments and (newest := offer.segments[-1]) in self._missing:
                     self._missing.remove(newest)
                     self._missing.append(newest)
-                log.lend_room(self.total_bytes)
+                log.reserve_temporary_space(self.total_bytes)
 
     # Checking whether this member can use the offer
 
@@ -116,14 +116,14 @@ class Staging:
         if len({each.stat().st_dev for each in places if each.exists()}) > 1:
             raise UnfitOfferError(f"{self._data_dir} is spread over several file systems")
 
-    def _can_trim(self) -> bool:
+    def _can_drop_purged_entries(self) -> bool:
         offer, log, kept = self._offer, self._log, decode_start_file(self._offer.start_file)
         could_fit = offer.total_bytes + log.segment_bytes <= log.reserve_bytes
         return (
             could_fit and kept is not None and log.first_index() <= kept.index == offer.start.index
         )
 
-    def _peak_bytes(self, plan: Plan) -> int:
+    def _estimate_peak_disk_bytes(self, plan: Plan) -> int:
         """Return the most disk space that log, database and copy take, before or after the
         installation.
         """
@@ -134,7 +134,7 @@ class Staging:
         return own + self._log.segment_bytes + copied
 
     def _describe_space_shortage(self, plan: Plan) -> str:
-        peak, reserve = self._peak_bytes(plan), self._log.reserve_bytes
+        peak, reserve = self._estimate_peak_disk_bytes(plan), self._log.reserve_bytes
         if peak > reserve:
             return f"the copy needs {format_size(peak)}, and the reserve is {format_size(reserve)}"
         free = self._files.free_bytes(self._data_dir)
@@ -157,7 +157,7 @@ class Staging:
             return [each for each in pieces if each.first > before.start.index]
         return pieces
 
-    def _keep_segments(self, plan: Plan, verified: list[Piece]) -> None:
+    def _reuse_staged_segments(self, plan: Plan, verified: list[Piece]) -> None:
         files, staged = self._files, self._staged
         files.make_directory(staged.state)
         kept = set(verified) & set(plan.copied)
@@ -175,11 +175,13 @@ class Staging:
         self._missing += missing
         self.done_bytes += sum(piece.size for piece in kept)
 
-    def _keep_index(self) -> None:
+    def _reuse_staged_database(self) -> None:
         files, staged, wanted = self._files, self._staged, self._offer.index_files
         before = read_offer_file(staged.offer)
-        self._clear_index(keep=set(before.index_files if before else ()) & set(wanted))
-        write_new(files, staged.offer, self._offer.encode())
+        self._remove_staged_database_files(
+            keep=set(before.index_files if before else ()) & set(wanted)
+        )
+        write_and_sync_new_file(files, staged.offer, self._offer.encode())
         files.sync_directory(staged.path)
         for each in wanted:
             if (staged.state / each.name).exists():
@@ -187,7 +189,7 @@ class Staging:
             else:
                 self._missing.append(each)
 
-    def _clear_index(self, *, keep: set[IndexFile]) -> None:
+    def _remove_staged_database_files(self, *, keep: set[IndexFile]) -> None:
         files, state = self._files, self._staged.state
         for name in sorted(set(files.names(state)) - {each.name for each in keep}):
             remove_tree(files, state / name)
@@ -205,24 +207,24 @@ class Staging:
         with storage_errors("store the copy"):
             while self._missing:
                 file = self._missing[0]
-                fd = self._open(file) if self._fd is None else self._fd
+                fd = self._open_partial_file(file) if self._fd is None else self._fd
                 if self._offset < file.size:
                     return MissingRange(file.name, self._offset, file.size - self._offset)
-                self._finish(file, fd)
+                self._finish_received_file(file, fd)
             if not self._is_complete:
-                self._verify_index()
-                write_new(self._files, self._staged.complete, self._offer.encode())
+                self._verify_staged_database()
+                write_and_sync_new_file(self._files, self._staged.complete, self._offer.encode())
                 self._is_complete = True
         return None
 
-    def upcoming(self, files_max: int) -> list[MissingRange]:
+    def list_files_to_prefetch(self, files_max: int) -> list[MissingRange]:
         """Return the files after the one that `wanted` returned, so that they can be prefetched.
 
         The list ends before a partly staged file, whose offset is only known once it is opened.
         """
         following = islice(self._missing, 1, 1 + files_max)
         with storage_errors("store the copy"):
-            untouched = takewhile(lambda file: not self._part(file).exists(), following)
+            untouched = takewhile(lambda file: not self._get_partial_path(file).exists(), following)
             return [MissingRange(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
@@ -236,26 +238,26 @@ class Staging:
         with storage_errors("store the copy"):
             self._offset = write_all(self._files, self._fd, [data], offset)
             self.done_bytes += len(data)
-            if self._offset - self._synced >= SYNC_BYTES:
+            if self._offset - self._synced >= FSYNC_INTERVAL_BYTES:
                 self._sync(file, self._fd)
 
     def close(self) -> None:
         """Stop receiving, and keep the staged files. Calling this method again is harmless."""
         self._close_file()
-        self._log.lend_room(0)
+        self._log.reserve_temporary_space(0)
 
     def _close_file(self) -> None:
         fd, self._fd = self._fd, None
         if fd is not None:
             self._files.close(fd)
 
-    def _part(self, file: Piece | IndexFile) -> Path:
+    def _get_partial_path(self, file: Piece | IndexFile) -> Path:
         if isinstance(file, Piece):
             return self._staged.part(file)
-        return self._staged.state / f"{file.name}{PART}"
+        return self._staged.state / f"{file.name}{PARTIAL_FILE_SUFFIX}"
 
-    def _open(self, file: Piece | IndexFile) -> int:
-        files, path = self._files, self._part(file)
+    def _open_partial_file(self, file: Piece | IndexFile) -> int:
+        files, path = self._files, self._get_partial_path(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
         # Look for a footer and cut it off, because the sending node's file may have grown since the
         # earlier attempt.
@@ -273,13 +275,13 @@ class Staging:
         except OSError:
             # Delete the partial file, because after a failed fsync its pages can still be read, but
             # no later sync would write them.
-            self._files.unlink(self._part(file))
+            self._files.unlink(self._get_partial_path(file))
             raise
         self._synced = self._offset
 
     # Verifying
 
-    def _finish(self, file: Piece | IndexFile, fd: int) -> None:
+    def _finish_received_file(self, file: Piece | IndexFile, fd: int) -> None:
         target = self._staged.state / file.name
         if isinstance(file, Piece):
             target = self._staged.verified(file)
@@ -287,14 +289,14 @@ class Staging:
                 self._close_segment(file, fd)
             except DamagedCopyError:
                 self._close_file()
-                self._files.unlink(self._part(file))
+                self._files.unlink(self._get_partial_path(file))
                 self.done_bytes -= file.size
                 if self._is_resumed:  # A local crash may have caused the damage, so fetch again.
                     return
                 raise
         self._sync(file, fd)
         self._close_file()
-        self._files.rename(self._part(file), target)
+        self._files.rename(self._get_partial_path(file), target)
         self._files.sync_directory(target.parent)
         self._missing.popleft()
 
@@ -303,11 +305,11 @@ class Staging:
         needed.
         """
         files, last = self._files, piece.stop - 1
-        replay = Replay(files, fd, self._part(piece), piece.header).run()
+        replay = SegmentScanner(files, fd, self._get_partial_path(piece), piece.header).run()
         index = replay.index
         # Check the file's length as well as its last entry, because a repaired segment is padded
         # with records that have the last entry's index and term.
-        is_short = index.last_index < last or replay.end < self._records_end(piece, fd)
+        is_short = index.last_index < last or replay.end < self._find_records_end_offset(piece, fd)
         if is_short or index.term(last) != self._offer.last_term(piece):
             raise DamagedCopyError(
                 piece.name,
@@ -319,7 +321,7 @@ class Staging:
         footer = pack_footer(index, replay.end, replay.previous)
         files.truncate(fd, write_all(files, fd, [footer], replay.end))
 
-    def _records_end(self, piece: Piece, fd: int) -> int:
+    def _find_records_end_offset(self, piece: Piece, fd: int) -> int:
         """Return the offset at which a closed segment's records end, or 0 if that is not recorded
         anywhere.
         """
@@ -329,7 +331,7 @@ class Staging:
         footer = read_footer(self._files, fd)
         return footer[1] if footer else 0
 
-    def _verify_index(self) -> None:
+    def _verify_staged_database(self) -> None:
         state, keep = self._staged.state, set[IndexFile]()
         try:
             database = StateStore.open_for_reading(state)
@@ -345,11 +347,13 @@ class Staging:
         except (DamagedDatabaseError, CorruptRecordError) as error:
             raise DamagedCopyError(STATE_DIRECTORY, str(error)) from error
         finally:
-            self._clear_index(keep=keep)  # Opening the database added files that are not durable.
+            self._remove_staged_database_files(
+                keep=keep
+            )  # Opening the database added files that are not durable.
 
 
 def discard(data_dir: Path) -> None:
     """Remove the staging directory, unless its files are being installed. This call blocks."""
-    if not (data_dir / SWITCH_FILE).exists():
+    if not (data_dir / PENDING_OPERATIONS_FILE).exists():
         with storage_errors("remove the copy"):
             remove_tree(LocalFileSystem(), data_dir / COPY_DIRECTORY)

@@ -69,8 +69,8 @@ class Site:
     _RIGHTS = (
         promotion_rights.ALWAYS
         + promotion_rights.SOMETIMES
-        + rejoin_rights.ALWAYS
-        + rejoin_rights.SOMETIMES
+        + rejoin_rights.REQUIRED_PRIVILEGES
+        + rejoin_rights.OPTIONAL_PRIVILEGES
     )
 
     def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:

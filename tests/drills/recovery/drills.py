@@ -16,7 +16,7 @@ from typing import Any
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.recovery import rights
-from kingbus.recovery.plan import lacking
+from kingbus.recovery.plan import find_missing_gtids
 from tests.support import processes, servers, workload
 from tests.support.backups import (
     Backup,
@@ -210,7 +210,7 @@ def happened(world: World, drill: Drill) -> tuple[Scene, Backup, MySQLServer | N
 
 
 def _has(node: KingbusNode, gtids: GtidSet) -> bool:
-    return not lacking(GtidSet.parse(node.status()["executed_gtid_set"]), gtids)
+    return not find_missing_gtids(GtidSet.parse(node.status()["executed_gtid_set"]), gtids)
 
 
 def end_of(drill: Drill, scene: Scene) -> list[str]:
@@ -238,7 +238,11 @@ def _begun(
     cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]
 ) -> "subprocess.Popen[bytes]":
     """The running command."""
-    user = create_user(restored, "restorer", rights.ALWAYS + rights.SOMETIMES)
+    user = create_user(
+        restored,
+        "restorer",
+        rights.REQUIRED_RECOVERY_PRIVILEGES + rights.OPTIONAL_RECOVERY_PRIVILEGES,
+    )
     target = f"mysql://{user}@127.0.0.1:{restored.port}"
     return processes.start_kingbus(
         ["recover", "run", "--target", target, *options],
@@ -300,7 +304,7 @@ def plan_of(
     cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]
 ) -> dict[str, Any]:
     """For what the restored server says to contain."""
-    user = create_user(restored, "planner", rights.INSPECT)
+    user = create_user(restored, "planner", rights.INSPECTION_PRIVILEGES)
     target = f"mysql://{user}@127.0.0.1:{restored.port}"
     done = run_kingbus(
         *("recover", "plan", "--target", target, "--json", *options),

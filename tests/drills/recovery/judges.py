@@ -4,7 +4,7 @@ import re
 import subprocess
 from collections.abc import Sequence
 
-from kingbus.procedures.recovery.warnings import UNCOMPARED
+from kingbus.procedures.recovery.warnings import NO_ROWS_COMPARED_WARNING
 from tests.drills.recovery.hints import hint_in
 from tests.drills.recovery.incidents import OF_REPLICA, SNAPSHOT, Incident
 from tests.drills.recovery.operators import Operator
@@ -46,7 +46,7 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
         incident.binlog_format != "ROW"
         and ending == WARNED
         and all(
-            each.strip().endswith((UNCOMPARED, "was logged as a statement"))
+            each.strip().endswith((NO_ROWS_COMPARED_WARNING, "was logged as a statement"))
             for each in words.split("Warning:")[1:]
         )
     )

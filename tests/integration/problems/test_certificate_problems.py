@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from kingbus.security.authority import VALID
+from kingbus.security.authority import CERTIFICATE_LIFETIME
 from tests.support.issued import issue
 from tests.support.problem_drills import Operator, drills
 from tests.support.world import World
@@ -17,7 +17,7 @@ def test_expiring_expired_and_unusable_certificates_are_reported_until_replaced(
     world: World,
 ) -> None:
     directory = world.directory / "tls"
-    cert, key = issue(directory, shift=timedelta(days=5) - VALID)
+    cert, key = issue(directory, shift=timedelta(days=5) - CERTIFICATE_LIFETIME)
     cluster = world.cluster(count=1, tls={"server": {"cert": str(cert), "key": str(key)}})
     cluster.start_listeners()
     operator = Operator(cluster.nodes[0])
@@ -33,7 +33,7 @@ def test_expiring_expired_and_unusable_certificates_are_reported_until_replaced(
     cert.write_text(content)
     operator.is_ok()
 
-    issue(directory, shift=timedelta(seconds=20) - VALID)
+    issue(directory, shift=timedelta(seconds=20) - CERTIFICATE_LIFETIME)
     operator.was_told(operator.sees("certificate-expired"), renew)
     issue(directory)
     operator.is_ok()

@@ -10,7 +10,7 @@ from kingbus.daemon.copy.donating import DonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.reopening import Reopening
 from kingbus.raft.types import Entry
-from kingbus.state.command import COPY_VERSION, head_bytes
+from kingbus.state.command import SEGMENT_COPY_VERSION, head_bytes
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
 from kingbus.storage.state_store import StateStore
@@ -47,7 +47,7 @@ class Copies:
             member.disk.path,
             **parts,
             database=database,
-            lowest_version=lambda: COPY_VERSION,
+            lowest_version=lambda: SEGMENT_COPY_VERSION,
             are_commits_waiting=lambda: True,
         )
         recipient = Recipient(
@@ -103,12 +103,12 @@ class Copies:
         finally:
             packing.discard()
 
-    def switch_files(self) -> None:
+    def replace_data_files(self) -> None:
         """Install what is staged, and compare the log with what the member had made durable."""
         disk = self._member.disk
         with closing(disk.read_log()) as log:
             disk.durable.resume(log)
-        self._reopening.switch_files()
+        self._reopening.replace_data_files()
         with closing(disk.read_log()) as log:
             self._check(log)
 

@@ -21,8 +21,13 @@ import trio
 
 from kingbus.raft.types import Entry, HardState
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring, RestKey
-from kingbus.storage.crash_scan import discard_torn, log_holds_anything, log_is_torn
+from kingbus.storage.at_rest import (
+    PLAIN_LOG_ENCODING,
+    Keyring,
+    LogEncodingSettings,
+    LogEncryptionKey,
+)
+from kingbus.storage.crash_scan import discard_torn, has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.database import Database
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import LocalFileSystem
@@ -34,8 +39,13 @@ from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 
 SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 1 << 30
-KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
-FORMS = (AtRest(level=1, key=KEY), AtRest(level=1), PLAIN_AT_REST, AtRest(key=KEY))
+KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
+FORMS = (
+    LogEncodingSettings(level=1, key=KEY),
+    LogEncodingSettings(level=1),
+    PLAIN_LOG_ENCODING,
+    LogEncodingSettings(key=KEY),
+)
 WAIT_SECONDS_MAX = 0.01
 BEFORE_SHARE = 0.5
 """Of a call's time this much passes before it has any effect."""
@@ -84,7 +94,7 @@ class VirtualRunner:
             return False
         return self.finish() is None and kind == "in time"
 
-    def when_ended(self, callback: Callable[[], None]) -> None:
+    def call_when_write_ends(self, callback: Callable[[], None]) -> None:
         """The write ends after a while, unless the process ends or `finish` is called before."""
 
         async def end(scope: trio.CancelScope, run: int) -> None:
@@ -174,9 +184,9 @@ class WatchedLog(LogStore):
     def write(self, write: LogWrite) -> None:
         self._watch(write, partial(super().write, write))
 
-    def write_steady(self, entry: Entry, hard_state: HardState) -> None:
+    def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
         write = LogWrite(entries=[entry], hard_state=hard_state)
-        self._watch(write, partial(super().write_steady, entry, hard_state))
+        self._watch(write, partial(super().write_single_entry, entry, hard_state))
 
     def _watch(self, write: LogWrite, perform: Callable[[], None]) -> None:
         self.durable.under_way = write
@@ -269,7 +279,7 @@ class Disk(ABC):
     def open_log(self, *, cluster_id: int, member_id: int) -> WatchedLog:
         assert self._opened.directory is not None
         self._openings += 1
-        form = FORMS[self._openings % len(FORMS)] if self.has_forms else PLAIN_AT_REST
+        form = FORMS[self._openings % len(FORMS)] if self.has_forms else PLAIN_LOG_ENCODING
         store = self._opened.log = WatchedLog.open(
             self._opened.directory.log_path,
             segment_bytes=SEGMENT_BYTES,
@@ -353,11 +363,11 @@ class VolatileDisk(Disk):
         class Directory(DataDirectory):
             @property
             def has_log(self) -> bool:
-                return log_holds_anything(self.log_path, files)
+                return log_has_raft_state(self.log_path, files)
 
             @property
             def has_torn_log(self) -> bool:
-                return log_is_torn(self.log_path, files)
+                return has_incomplete_first_write(self.log_path, files)
 
         return Directory.open_or_create(self.path)
 

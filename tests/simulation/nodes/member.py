@@ -16,21 +16,25 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import BootstrapConfig, mark_removed, prepare
-from kingbus.node.core import conf_state_of
-from kingbus.node.discovery import ask_cluster, register_calls
+from kingbus.node.core import to_raft_conf_state
+from kingbus.node.discovery import ask_cluster, register_discovery_calls
 from kingbus.node.errors import BootstrapError, MemberRemovedError
 from kingbus.node.machine import AppliedBatch, SteadyPathParts
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
-from kingbus.relay.noting import SpanNoter
+from kingbus.relay.noting import SpanSummaryBuilder
 from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.source.receiver import Receiver
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import FatalStorageError
-from kingbus.storage.snapshot_files import finish_interrupted, rebuild_database, write_start_file
+from kingbus.storage.snapshot_files import (
+    finish_interrupted_snapshot,
+    rebuild_database,
+    write_start_file,
+)
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.transport import Transport
 from tests.simulation.nodes.copies import Copies
@@ -125,7 +129,7 @@ class WatchedMachine:
             for index, record in batch.members.items():
                 cluster = Cluster.from_record(record)
                 if cluster.index == index:
-                    checks.note_configuration(member, index, conf_state_of(cluster))
+                    checks.note_configuration(member, index, to_raft_conf_state(cluster))
 
 
 class _Rows:
@@ -198,7 +202,7 @@ class Member:
         return self.relay.applied_index
 
     @property
-    def serves(self) -> bool:
+    def should_serve_replicas(self) -> bool:
         return self.is_running and not self.relay.default.is_installing
 
     # -- life -----------------------------------------------------------------------------------
@@ -281,7 +285,7 @@ class Member:
         self._runner.kill()
         self.disk.process_ended()
         self.terms_led.clear()
-        await self._runner(self._copies.switch_files)
+        await self._runner(self._copies.replace_data_files)
         await self._run()
 
     def _judge(self, error: BaseException | None) -> None:
@@ -335,7 +339,7 @@ class Member:
         relay = await runner(partial(Relays.load, database=database, log=store, runner=runner))
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
-        self._noter = SpanNoter(
+        self._noter = SpanSummaryBuilder(
             relay.channels, database=database, log=store, may_write=lambda: True
         )
         kept = {"keep": partial(write_start_file, directory)} if world.options.copy_entries else {}
@@ -365,7 +369,7 @@ class Member:
             steady=SteadyPathParts(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
-        register_calls(self.transport, self.node)
+        register_discovery_calls(self.transport, self.node)
         self._watch_core()
         world.note("up", self.name, f"{prepared.path} {self.id:x} applied {relay.applied_index}")
         await self._serve(directory, database)
@@ -375,7 +379,7 @@ class Member:
         assert identity is not None
         store = self.disk.open_log(cluster_id=identity.cluster_id, member_id=identity.member_id)
         try:
-            finish_interrupted(directory, database, store)
+            finish_interrupted_snapshot(directory, database, store)
         finally:
             store.abandon()
 

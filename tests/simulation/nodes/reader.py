@@ -12,7 +12,7 @@ import trio
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Heartbeat, Rotate
-from kingbus.binlog.header import FIRST_POSITION, EventHeader
+from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.mysql import errors
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 PAUSE_SECONDS = 0.05
 HEARTBEATS = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2))
-PASSING = frozenset((errors.installing_snapshot().code,))
+PASSING = frozenset((errors.installing_snapshot_error().code,))
 """Refusals after which one simply asks again."""
 
 
@@ -44,7 +44,9 @@ class Reader:
 
     async def run(self) -> None:
         while True:
-            serving = [member for member in self._world.members.values() if member.serves]
+            serving = [
+                member for member in self._world.members.values() if member.should_serve_replicas
+            ]
             if serving:
                 await self._attach(self._rng.choice(serving))
             await trio.sleep(PAUSE_SECONDS * self._rng.uniform(0.5, 1.5))
@@ -229,4 +231,4 @@ class Stream:
         self._in_transaction = True
 
 
-__all__ = ["FIRST_POSITION", "Reader"]
+__all__ = ["FIRST_EVENT_POSITION", "Reader"]

@@ -16,7 +16,7 @@ from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid, decode_command
 from kingbus.mysql.constants import Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.servers.connection import HEARTBEAT_SECONDS, SILENCE_SECONDS_MAX
+from kingbus.servers.connection import DUMP_SILENCE_SECONDS_MAX, HEARTBEAT_SECONDS
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo, SourcePoll, SourceSettings
 from tests.simulation.source import Connection
@@ -91,7 +91,7 @@ class SourceLink:
         await self.wait()
         return SourcePoll(read_only=False)
 
-    async def newest_end(self) -> tuple[str, int]:
+    async def newest_binlog_end(self) -> tuple[str, int]:
         raise AssertionError("it has GTIDs")
 
     async def begins_empty(self) -> bool:
@@ -133,7 +133,7 @@ class SourceLink:
         self._connection = world.source.connect(_point(command, body))
         world.source_changed()
 
-    def read_now(self, room: memoryview) -> int | None:
+    def read_without_waiting(self, room: memoryview) -> int | None:
         world, connection = self._world, self._connection
         assert connection is not None
         with world.watching():
@@ -160,7 +160,7 @@ class SourceLink:
     async def wait_readable(self) -> None:
         connection, world = self._connection, self._world
         assert connection is not None
-        with trio.move_on_after(SILENCE_SECONDS_MAX):
+        with trio.move_on_after(DUMP_SILENCE_SECONDS_MAX):
             while True:
                 if connection.is_closed or not world.source_is_up:
                     return
@@ -178,7 +178,7 @@ class SourceLink:
         await self.wait_readable()
         return True
 
-    def has_more(self) -> bool:
+    def has_buffered_data(self) -> bool:
         return True
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ import trio
 
 from kingbus.errors import KingbusError
 from kingbus.membership.cluster import Cluster
-from kingbus.node.core import conf_state_of
+from kingbus.node.core import to_raft_conf_state
 from kingbus.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import ConfState, Entry, Message
@@ -43,7 +43,7 @@ class NodeChecks(Checks):
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
-        voters = conf_state_of(world.first).voters
+        voters = to_raft_conf_state(world.first).voters
         self.last_configuration = (len(voters), ConfState(voters=voters))
         self.purges: dict[int, int] = {}
         """By the first entry that was kept: the purge, or an entry soon behind it."""
@@ -533,7 +533,7 @@ class World:
         self.source_changed()
 
     def _do_break_dump(self, _rng: random.Random) -> None:
-        self.source.hang_up()
+        self.source.close_if_idle()
         self.source_changed()
 
     def _do_stop_start(self, _rng: random.Random) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import trio
 
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from tests.support.admin.fakes import Member1, Pair
 
@@ -38,7 +38,7 @@ def openapi_document() -> dict[str, Any]:
 class Browser:
     """Calls one member's app in this process."""
 
-    def __init__(self, member: Member1, access: Access | None = None) -> None:
+    def __init__(self, member: Member1, access: AccessSettings | None = None) -> None:
         self._app = create_app(member.operations, version="1.2.3", access=access)
 
     async def ask(self, method: str, path: str, **options: Any) -> httpx.Response:

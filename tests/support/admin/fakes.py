@@ -13,12 +13,12 @@ import trio
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.failover.reach import CALL_METHOD as REACH_METHOD
-from kingbus.admin.keys.announcements import Announcements
-from kingbus.admin.keys.rotation import Rotation
+from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
+from kingbus.admin.keys.announcements import KeyAnnouncements
+from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import NodeServices, Operations
-from kingbus.admin.status.cluster_status import CALL_METHOD as STATUS_METHOD
-from kingbus.admin.status.history import CALL_METHOD as HISTORY_METHOD
+from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
+from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.archive.errors import ArchiveKeyError
 from kingbus.binlog.gtid import GtidSet
@@ -48,7 +48,7 @@ from kingbus.source.monitor.monitor import SessionState
 from kingbus.source.spare import SpareConnections
 from kingbus.state import command as codec
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.at_rest import AtRestStatus
+from kingbus.storage.at_rest import LogEncodingStatus
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.replicas.served_properties import MemorySource
@@ -319,7 +319,7 @@ class FakeConnection:
     async def read(self, _ask: object) -> None:
         raise SourceUnreachableError("this server answers no queries")
 
-    async def is_over_limit(self) -> bool:
+    async def exceeds_max_connections(self) -> bool:
         return False
 
     async def ask(self, **_: object) -> SourceInfo:
@@ -414,7 +414,7 @@ class FakeReceiver:
                 self.now.address = choice.address
                 self.now.status = "running" if self.connects else "connecting"
 
-    async def halted(self) -> None:
+    async def wait_until_suspended(self) -> None:
         assert self.holds
         await self.halts()
 
@@ -427,10 +427,10 @@ class FakeReceiver:
     def link(self) -> SessionState:
         return self.session
 
-    def note_return(self) -> None:
+    def reconnect_if_source_was_down(self) -> None:
         pass
 
-    def note_made_writable(self, _address: str) -> None:
+    def record_database_damage(self, _address: str) -> None:
         pass
 
     async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:
@@ -443,8 +443,8 @@ class FakeReceiver:
             raise SourceUnreachableError(f"{address}: connection refused")
         return FakeConnection(replace(info, address=address, max_binlog_size=self.binlog_size))
 
-    async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo:
-        return await self.candidates.ask_info(config, password)
+    async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo:
+        return await self.candidates.query_server_info(config, password)
 
 
 class FakePurger:
@@ -459,7 +459,7 @@ class FakePurger:
     def seen(self) -> list[SeenReplica]:
         return self.lost
 
-    async def replicas_now(self, channel: int) -> list[str]:
+    async def fetch_attached_replicas(self, channel: int) -> list[str]:
         return self._attached.get(channel, [])
 
     async def would_cut_off(self, _wanted: str | float, *, channel: int = 0) -> list[SeenReplica]:
@@ -634,7 +634,7 @@ class FakeArchive:
         self.key_error = self.unreadable = ""
         self.gtids = GtidSet.parse(gtids)
 
-    def recoverable(self) -> tuple[float | None, GtidSet]:
+    def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
         return self.until, self.gtids
 
     def status(self) -> FakeArchiveStatus:
@@ -703,7 +703,7 @@ class Member1:
     operations: Operations
     purger: FakePurger
     channel: FakeChannel
-    announcements: Announcements
+    announcements: KeyAnnouncements
 
 
 class Pair:
@@ -717,7 +717,7 @@ class Pair:
         self.transport = FakeTransport()
         self.joiners: set[tuple[str, str, str]] = set()  # (URL, name, token) of who would answer
         self.secret = ClusterSecret.generate() if with_key else None
-        self.at_rest: AtRestStatus | None = None
+        self.at_rest: LogEncodingStatus | None = None
         self.attached: dict[int, list[str]] = {}
         self.problems: dict[str, list[Problem]] = {}  # by member, as its measures
         self.measures: dict[str, MeasuresData] = {}
@@ -757,8 +757,8 @@ class Pair:
             transport=self.transport,
             channels=lambda: {"": channel},
             purger=purger,
-            rotation=Rotation(
-                node=node, relays=node, keys=keys, reseal_passwords=source.stored.reseal_password
+            rotation=KeyRotationOperations(
+                node=node, relays=node, keys=keys, reseal_passwords=source.stored.reencrypt_password
             ),
             election_timeout=ELECTION_SECONDS,
             health=NodeHealth(
@@ -768,7 +768,7 @@ class Pair:
             ),
             services=NodeServices(dial_back=self._dial_back, drain=self._drain),
         )
-        announcements = Announcements(node=node, relays=node)
+        announcements = KeyAnnouncements(node=node, relays=node)
         listener.operations = operations
         self.transport.handlers[node.id] = operations.handle_call
         self.transport.status[node.id] = operations.cluster_status.handle_call

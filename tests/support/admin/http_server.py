@@ -6,14 +6,14 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from kingbus.admin.http.access import App, Message, Receive, Scope, Send
+from kingbus.admin.http.access import AsgiApp, AsgiReceive, AsgiScope, AsgiSend, Message
 from kingbus.admin.http.server import serve_http
 from kingbus.inputs.addresses import Address
 from kingbus.net.connection_limits import ConnectionLimiter
 from kingbus.net.sockets import bound_address, listen
 
 
-async def echo(scope: Scope, receive: Receive, send: Send) -> None:
+async def echo(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
     """Tells what it was asked; `/broken` raises, `/half` after it has begun."""
     if scope["path"] == "/broken":
         raise ValueError("a defect")
@@ -37,7 +37,7 @@ async def echo(scope: Scope, receive: Receive, send: Send) -> None:
 
 @asynccontextmanager
 async def serving(
-    limiter: ConnectionLimiter | None = None, app: App = echo
+    limiter: ConnectionLimiter | None = None, app: AsgiApp = echo
 ) -> AsyncIterator[Address]:
     """Stops in the end, and in time."""
     opened, stop = listen(Address(host="127.0.0.1", port=0), what="admin-url"), trio.Event()

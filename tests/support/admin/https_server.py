@@ -8,8 +8,8 @@ import httpx
 import trio
 import trio.testing
 
-from kingbus.admin.http.access import App
-from kingbus.admin.http.server import metrics_app, serve_http
+from kingbus.admin.http.access import AsgiApp
+from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.admin.http.tls import PortTls
 from kingbus.inputs.addresses import Address
 from kingbus.net.connection_limits import ConnectionLimiter
@@ -27,13 +27,13 @@ async def serving(
     *,
     plain: bool = False,
     limiter: ConnectionLimiter | None = None,
-    app: App | None = None,
+    app: AsgiApp | None = None,
     revoked: Callable[[], Revocations] = Revocations,
 ) -> AsyncIterator[Address]:
     """An application behind TLS; stops in the end, and in time."""
     opened, stop = listen(Address(host="127.0.0.1", port=0), what="admin-url"), trio.Event()
     tls = PortTls(context=lambda: context, revoked=revoked, plain=plain)
-    app = app or metrics_app(_fine)
+    app = app or create_metrics_app(_fine)
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             await nursery.start(serve_http, app, opened, stop, limiter, tls)

@@ -6,14 +6,14 @@ from typing import Self
 
 import trio
 
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import serve_http
 from kingbus.admin.http.tls import PortTls
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import bound_address, listen
 from kingbus.security.authority import Authority
-from kingbus.security.certificate_files import read_pair
+from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.secrets import Secret
 from tests.support.admin.fakes import Pair
 from tests.support.issued import issue
@@ -25,14 +25,16 @@ class RunningApi:
     def __init__(self, token: str = "", directory: Path | None = None) -> None:
         """With a `directory` for the certificate it is HTTPS."""
         self.pair = Pair()
-        access = Access(token=Secret(token)) if token else Access()
+        access = AccessSettings(token=Secret(token)) if token else AccessSettings()
         self._app = create_app(self.pair.n2.operations, version="1.2.3", access=access)
         self._socket = listen(Address(host="127.0.0.1", port=0), what="admin-url")
         self.url = f"http://{bound_address(self._socket)}"
         self._tls = None
         if directory is not None:
             authority = Authority.of(self.pair.secret)
-            context = read_pair(*issue(directory, authority=authority)).server_context()
+            context = read_certificate_and_key(
+                *issue(directory, authority=authority)
+            ).server_context()
             self._tls = PortTls(context=lambda: context)
             self.url = f"https://localhost:{bound_address(self._socket).port}"
         self._started = threading.Event()

@@ -1,6 +1,6 @@
 """The tokens of a protected admin API."""
 
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.security.secrets import Secret
 
-TOKENS = Access(token=Secret("admin-token"), read_token=Secret("read-token"))
+TOKENS = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))

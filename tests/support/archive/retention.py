@@ -2,7 +2,7 @@
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_mirror import BackupMirror
-from kingbus.archive.cleanup import Housekeeping
+from kingbus.archive.cleanup import ArchiveCleaner
 from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.state.command import COMMAND_VERSION
 from tests.support.archive.files import archived
@@ -40,7 +40,7 @@ class Kept:
             leads=lambda: node.leads,
             lowest_version=lambda: self.version,
         )
-        self.keeper = Housekeeping(
+        self.keeper = ArchiveCleaner(
             log=node.node.relay,
             catalogue=node.catalogue,
             runner=run_inline,

@@ -10,7 +10,7 @@ import trio
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import Cluster
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.security.authority import MEMBER, Identity
+from kingbus.security.authority import MEMBER_ROLE, Identity
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import SilentEvents, Timings
@@ -43,7 +43,7 @@ class Member:
         self.secret = secret
         security = None
         if secret != "plain":
-            identity = Identity(cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER)
+            identity = Identity(cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER_ROLE)
             security = PeerTls(
                 identity,
                 secret=lambda: self.secret,

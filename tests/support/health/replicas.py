@@ -2,7 +2,7 @@
 
 from kingbus.replicas.connections import ReplicaStatus
 from kingbus.retention.purger import SeenReplica
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 
 
 def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStatus:
@@ -27,5 +27,5 @@ def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStat
 
 
 def seen(uuid: str, seconds: float | None, *, is_cut_off: bool = False) -> SeenReplica:
-    need = Need(replica=uuid, index=1, seen_seconds_ago=5, host=f"host-of-{uuid}")
+    need = ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=5, host=f"host-of-{uuid}")
     return SeenReplica(need=need, bytes_left=1, seconds_left=seconds, is_cut_off=is_cut_off)

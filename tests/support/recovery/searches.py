@@ -2,16 +2,18 @@
 
 from collections.abc import Sequence
 
-from kingbus.relay.served_rows import Readable
-from kingbus.search.criteria import Criteria, Found
+from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.search import Search
 from tests.support.changes import START
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 
 
-async def found(log: Readable, limit: int = 1000, **conditions: object) -> list[Found]:
-    looking = Search(log, Criteria(**conditions), limit=limit, follows_renames=True)  # type: ignore[arg-type]
-    every: list[Found] = []
+async def found(
+    log: ReadableBinlog, limit: int = 1000, **conditions: object
+) -> list[FoundTransaction]:
+    looking = Search(log, SearchCriteria(**conditions), limit=limit, follows_renames=True)  # type: ignore[arg-type]
+    every: list[FoundTransaction] = []
     while (part := await looking.step()) is not None:
         every += part
     if len(every) < limit:
@@ -19,7 +21,7 @@ async def found(log: Readable, limit: int = 1000, **conditions: object) -> list[
     return every
 
 
-def numbers(every: Sequence[Found]) -> list[int]:
+def numbers(every: Sequence[FoundTransaction]) -> list[int]:
     return [int(each.gtid.rpartition(":")[2]) for each in every]
 
 

@@ -54,7 +54,7 @@ def assert_no_trace(node: RelayNode) -> None:
     assert isinstance(database, StateStore)
     assert set(node.machine.channels) == {0, *state.channels.values()}
     assert set(database.named_channels()) <= set(state.channels.values())
-    for number in range(1, state.last_channel + 1):
+    for number in range(1, state.highest_channel_number + 1):
         if state.is_removed(number):
             assert not database.file_rows(number)
             assert not database.batch_rows(number, 0, 1)

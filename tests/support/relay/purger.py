@@ -8,11 +8,11 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.retention.departures import Departure
+from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.protocols import Channel
 from kingbus.retention.purger import Purger
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.retention import Policy, Usage, index_share
+from kingbus.state.retention import Policy, Usage, compute_database_budget
 from tests.support.relay_logs import binlog
 from tests.support.solo_node import SoloNode
 
@@ -34,7 +34,7 @@ class FixedDisk:
             sizes=[100] * last,
             segment_bytes=100,
             reserve_bytes=self.reserve,
-            index_bytes=index_share(self.reserve),
+            index_bytes=compute_database_budget(self.reserve),
         )
 
     async def measure(self) -> None:
@@ -80,10 +80,10 @@ class DefaultChannel:
         return self._rig.attached
 
     def end_dumps_in_purged_files(self) -> None:
-        self._rig.overtaken.append(lambda file: self.state.file_named(file) is not None)
+        self._rig.overtaken.append(lambda file: self.state.find_file_by_name(file) is not None)
 
-    async def wait_beyond(self, visible: VisibleEnd, /) -> None:
-        await self._rig.node.relay.wait_beyond(visible)
+    async def wait_for_new_events(self, visible: VisibleEnd, /) -> None:
+        await self._rig.node.relay.wait_for_new_events(visible)
 
     async def description(self, _file: FileRow, /) -> bytes:
         await trio.lowlevel.checkpoint()
@@ -104,7 +104,7 @@ class Rig:
         self.members = Members()
         self.attached: list[tuple[str, str]] = []
         self.overtaken: list[Callable[[str], bool]] = []
-        self.left: list[Departure] = []
+        self.left: list[ReplicaDisconnect] = []
         self.now = 0.0
         self.purger = Purger(
             node=self.node,
@@ -127,7 +127,7 @@ class Rig:
     def files(self) -> list[str]:
         return [row.served_name for row in self.node.state.files]
 
-    def index_of(self, number: int) -> int:
+    def get_needed_log_index(self, number: int) -> int:
         """The first index of the file with this number, from 1."""
         return self.node.state.files[number - 1].first_index
 
@@ -136,7 +136,9 @@ class Rig:
         self.disk.reserve = next(
             size
             for size in range(100, 1 << 20, 4)
-            if replace(self.disk.usage(), reserve_bytes=size, index_bytes=index_share(size)).target
+            if replace(
+                self.disk.usage(), reserve_bytes=size, index_bytes=compute_database_budget(size)
+            ).target
             >= 100 * segments
         )
 

@@ -9,16 +9,16 @@ from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.dependents import find_dependents
-from kingbus.recovery.filter_survey import survey_filter
+from kingbus.recovery.filter_survey import predict_filter_effects
 from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.file_content import read_chunk
-from kingbus.relay.noting import SpanNoter
+from kingbus.relay.noting import SpanSummaryBuilder
 from kingbus.relay.spans import runs
-from kingbus.search.ends import find_end, find_moment
-from kingbus.search.ranges import read_ranges
-from kingbus.search.search import find_beside
-from kingbus.search.table_log import read_table_log
-from kingbus.search.xa_outcomes import with_outcomes
+from kingbus.search.ends import find_end_at_time, find_recovery_end
+from kingbus.search.ranges import read_file_ranges
+from kingbus.search.search import find_transactions_around
+from kingbus.search.table_log import read_table_transactions
+from kingbus.search.xa_outcomes import resolve_xa_outcomes
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.statements.statement import Table
 from tests.support.recovery.searches import found
@@ -48,12 +48,14 @@ def hold_as_committed(node: RelayNode, *files: BinlogFile) -> None:
                 node.batch(file, packets_of(file.events[first:stop]))
 
 
-def noter_of(node: RelayNode, *, may_write=lambda: True) -> SpanNoter:
+def noter_of(node: RelayNode, *, may_write=lambda: True) -> SpanSummaryBuilder:
     database, log = getattr(node, "rows", node.database), getattr(node, "store", node.log)
-    return SpanNoter(node.machine.channels, database=database, log=log, may_write=may_write)
+    return SpanSummaryBuilder(
+        node.machine.channels, database=database, log=log, may_write=may_write
+    )
 
 
-async def note_all(noter: SpanNoter) -> None:
+async def note_all(noter: SpanSummaryBuilder) -> None:
     while await noter.step(rows_min=1):
         pass
 
@@ -122,7 +124,7 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
     """The answers of all readers but dumps, about the transaction `pick` where they need one."""
     log = node.relay
     every = await found(log)
-    answers: dict[str, object] = {"all": await with_outcomes(log, every)}
+    answers: dict[str, object] = {"all": await resolve_xa_outcomes(log, every)}
     for criteria in SEARCHES:
         answers[f"find {criteria}"] = await found(log, **criteria)
     for file in log.state.files:
@@ -130,7 +132,7 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
     if not every:
         return answers
     chosen = every[pick % len(every)]
-    file, position = log.state.file_named(chosen.file), chosen.position
+    file, position = log.state.find_file_by_name(chosen.file), chosen.position
     numbers = (
         (*run[:2], n) for run in log.state.executed.runs() for n in range(run[2], run[3] + 1)
     )
@@ -138,20 +140,20 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
     calls = {
         "by gtid": found(log, gtids=gtids),
         "from": found(log, since=chosen.time),
-        "beside": find_beside(log, chosen.time),
-        "until": find_moment(log, chosen.time / 1e6),
-        "before": find_end(log, before=gtids),
-        "after": find_end(log, after=gtids),
+        "beside": find_transactions_around(log, chosen.time),
+        "until": find_end_at_time(log, chosen.time / 1e6),
+        "before": find_recovery_end(log, before=gtids),
+        "after": find_recovery_end(log, after=gtids),
         "backup": gtids_before_position(log, chosen.file, position),
-        "later log": collected(read_table_log, log, file, position, [USERS]),
-        "range": collected(read_ranges, log, file, [(position, position + chosen.size)]),
+        "later log": collected(read_table_transactions, log, file, position, [USERS]),
+        "range": collected(read_file_ranges, log, file, [(position, position + chosen.size)]),
         "events": read_binlog_events(log, chosen.file, position, 7, 30),
         "part": read_chunk(log, chosen.file, min(position, file.end_position) // 2, 700),
     }
     answers |= {name: await outcome(call) for name, call in calls.items()}
-    end = await outcome(find_moment(log, max(each.time for each in every) / 1e6 + 10))
+    end = await outcome(find_end_at_time(log, max(each.time for each in every) / 1e6 + 10))
     if not isinstance(end, str):
         answers["without"] = await find_dependents(log, gtids, end.end, listed_max=9)
         patterns = TablePatterns.parse("shop.orders")
-        answers["survey"] = await survey_filter(log, patterns, end.end.executed, end.end)
+        answers["survey"] = await predict_filter_effects(log, patterns, end.end.executed, end.end)
     return answers

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import trio
 import trio.testing
 
-from kingbus.accounts.users import ServerUser, new_user, stored_user
+from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import (
@@ -29,13 +29,13 @@ PASSWORD = "hunter2"
 
 def without_digest(name: str, password: str) -> ServerUser:
     """One that has to log in in full first, as those of earlier versions."""
-    return replace(stored_user(new_user(name, password)), fast_digest=None)
+    return replace(user_from_stored_record(new_user(name, password)), fast_digest=None)
 
 
 USERS = [
     without_digest("repl", PASSWORD),
-    stored_user(new_user("reader", PASSWORD, ())),
-    stored_user(new_user("root", PASSWORD, ("replication", "admin"))),
+    user_from_stored_record(new_user("reader", PASSWORD, ())),
+    user_from_stored_record(new_user("root", PASSWORD, ("replication", "admin"))),
 ]
 LOCAL = Address(host="127.0.0.1", port=0)
 REPLICA = "51e89af9-e4f4-11f1-8609-02fc00000001"

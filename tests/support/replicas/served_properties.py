@@ -4,10 +4,15 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kingbus.accounts.hosts import host_of
+from kingbus.accounts.hosts import parse_account_host
 from kingbus.accounts.users import ServerUser
 from kingbus.mysql import auth
-from kingbus.mysql.errors import MySQLError, receiver_is_running, unknown_log_file, unknown_thread
+from kingbus.mysql.errors import (
+    MySQLError,
+    receiver_running_error,
+    unknown_log_file,
+    unknown_thread_error,
+)
 from kingbus.mysql.resultset import Value
 from kingbus.relay.log_end import LogEnd
 from kingbus.sql.admin_statements import UserStatement
@@ -23,7 +28,7 @@ def listed(name: str, rights: Collection[str], host: str = "%", **more: Any) -> 
     """A user that is only shown."""
     nobody = auth.Verifier(salt=b"", digest=b"", native=None)
     return ServerUser(
-        name=name, verifier=nobody, rights=frozenset(rights), host=host_of(host), **more
+        name=name, verifier=nobody, rights=frozenset(rights), host=parse_account_host(host), **more
     )
 
 
@@ -41,7 +46,7 @@ class MemoryAdministration:
 
     async def change_source(self, change: SourceChange, *, is_admin: bool = True) -> None:
         if self.is_started:
-            raise receiver_is_running()
+            raise receiver_running_error()
         self.asked.append(change)
 
     def of_channel(self, name: str) -> "MemoryAdministration | None":
@@ -113,7 +118,7 @@ class MemorySource:
     def source_nodes(self) -> Sequence[SourceNode]:
         return self.nodes
 
-    def node_for(self, replica: str) -> str:
+    def preferred_node_for_replica(self, replica: str) -> str:
         return ""
 
     @property
@@ -214,4 +219,4 @@ class MemoryConnections:
                     raise MySQLError(1095, "HY000", f"You are not owner of thread {thread_id}")
                 self.open.remove(process)
                 return
-        raise unknown_thread(thread_id)
+        raise unknown_thread_error(thread_id)

@@ -9,7 +9,7 @@ import trio
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
 from kingbus.source.receiver import Receiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.solo_node import SoloNode
@@ -44,7 +44,7 @@ class Pull:
         }
         config = SourceConfig(**{**facts, **changed})
         config.tls.mode = tls
-        config.password.CopyFrom(self.key.seal(REPLICATION_PASSWORD, SOURCE_PASSWORD))
+        config.password.CopyFrom(self.key.seal(REPLICATION_PASSWORD, SOURCE_PASSWORD_PURPOSE))
         return config
 
     async def has_all_of(self, source: MySQLServer) -> None:

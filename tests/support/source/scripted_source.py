@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import trio
 import trio.testing
 
-from kingbus.accounts.users import new_user, stored_user
+from kingbus.accounts.users import new_user, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.inputs.addresses import Address
@@ -22,7 +22,7 @@ from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRe
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.replicas.wire.streams import SendingSink
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
 from kingbus.source.monitor.monitor import PollIntervals
 from kingbus.source.receiver import Receiver, Timings
 from tests.support.events import BinlogFile, query
@@ -115,7 +115,7 @@ class ScriptedSource:
 @asynccontextmanager
 async def serving(source: ScriptedSource) -> AsyncIterator[ScriptedSource]:
     server = BinlogServer(properties=source.properties, dumper=source, rsa_key=RSA_KEY)
-    server.set_users([stored_user(new_user("repl", PASSWORD))])
+    server.set_users([user_from_stored_record(new_user("repl", PASSWORD))])
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         await server.start(Address(host="127.0.0.1", port=0))
@@ -156,7 +156,7 @@ class Pull:
     def config(self, *addresses, password=PASSWORD, **changed):
         facts = {"started": True, "addresses": addresses, "user": "repl", "mode": "gtid"}
         config = SourceConfig(**{**facts, **changed})
-        config.password.CopyFrom(self.key.seal(password, SOURCE_PASSWORD))
+        config.password.CopyFrom(self.key.seal(password, SOURCE_PASSWORD_PURPOSE))
         return config
 
     async def fail_over(self, address, **accepted):

@@ -52,13 +52,13 @@ class Writing:
         if self.one is None:
             self.store.write(self.whole)
         else:
-            self.store.write_steady(*self.one)
+            self.store.write_single_entry(*self.one)
 
     def publish(self):
         if self.one is None:
             self.store.publish(self.whole)
         else:
-            self.store.publish_steady(*self.one)
+            self.store.publish_single_entry(*self.one)
 
 
 def entry(index, data=b"", *, term=1):

@@ -4,11 +4,16 @@ from dataclasses import dataclass, field, replace
 
 from kingbus.raft.types import ConfState, HardState
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, RestKey
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey
 
 NO_LIMIT = 1 << 62
-KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
-FORMS = (PLAIN_AT_REST, AtRest(level=1), AtRest(key=KEY), AtRest(level=1, key=KEY))
+KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
+FORMS = (
+    PLAIN_LOG_ENCODING,
+    LogEncodingSettings(level=1),
+    LogEncodingSettings(key=KEY),
+    LogEncodingSettings(level=1, key=KEY),
+)
 
 
 @dataclass(frozen=True)

@@ -170,7 +170,7 @@ class SimulatedDisk:
     def close(self, fd):
         self.descriptors.pop(fd, None)
 
-    def close_removed(self, fd):
+    def close_deleted_file(self, fd):
         self.close(fd)
 
     def pread(self, fd, length, offset):
@@ -228,7 +228,7 @@ class SimulatedDisk:
     def size(self, fd):
         return len(self.descriptors[fd].data)
 
-    def next_data(self, fd, offset):
+    def find_next_data_offset(self, fd, offset):
         data = self.descriptors[fd].data
         rest = data[offset:]
         stripped = rest.lstrip(b"\0")

@@ -2,7 +2,12 @@
 
 import pytest
 
-from kingbus.accounts.users import FREE_FAILURES, HOSTS_MAX, REPETITION_SECONDS, FailedLogins
+from kingbus.accounts.users import (
+    FAILED_LOGIN_HOSTS_MAX,
+    REFUSED_LOGIN_CACHE_SECONDS,
+    UNDELAYED_LOGIN_FAILURES,
+    FailedLogins,
+)
 
 
 @pytest.mark.parametrize(
@@ -17,7 +22,9 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
 ) -> None:
     """An IPv6 client can take another address for each guess."""
     logins = FailedLogins()
-    assert [logins.failed(guesser) for _ in range(FREE_FAILURES)] == [0.0] * FREE_FAILURES
+    assert [logins.failed(guesser) for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
+        0.0
+    ] * UNDELAYED_LOGIN_FAILURES
     assert logins.failed(same) > 0
     assert logins.failed(other) == 0
     assert logins.succeeded(same) > 0
@@ -27,16 +34,18 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
 def test_repeated_login_is_recognized_only_for_the_same_host_user_and_process() -> None:
     logins = FailedLogins()
     logins.note_refused_tool("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
-    assert logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
-    assert not logins.is_repetition("10.0.0.2", "dba", "pt-heartbeat 7", now=1)
-    assert not logins.is_repetition("10.0.0.1", "ana", "pt-heartbeat 7", now=1)
-    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 8", now=1)
-    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=REPETITION_SECONDS)
+    assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
+    assert not logins.repeats_refused_login("10.0.0.2", "dba", "pt-heartbeat 7", now=1)
+    assert not logins.repeats_refused_login("10.0.0.1", "ana", "pt-heartbeat 7", now=1)
+    assert not logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 8", now=1)
+    assert not logins.repeats_refused_login(
+        "10.0.0.1", "dba", "pt-heartbeat 7", now=REFUSED_LOGIN_CACHE_SECONDS
+    )
 
 
 def test_refused_client_cache_evicts_its_oldest_entry_when_full() -> None:
     logins = FailedLogins()
-    for pid in range(HOSTS_MAX + 1):
+    for pid in range(FAILED_LOGIN_HOSTS_MAX + 1):
         logins.note_refused_tool("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)
-    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 0", now=0)
-    assert logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 1", now=0)
+    assert not logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 0", now=0)
+    assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 1", now=0)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.accounts.hosts import HostError, host_of
+from kingbus.accounts.hosts import HostError, parse_account_host
 
 # What a MySQL 9.7 server took for a client from 127.0.0.1, most specific first.
 ORDER = [
@@ -30,8 +30,10 @@ ORDER = [
 @given(st.permutations(ORDER))
 def test_the_most_specific_one_is_first(hosts: list[str]) -> None:
     """In whatever order they were created; each of them fits."""
-    assert [host.text for host in sorted(map(host_of, hosts), key=lambda host: host.rank)] == ORDER
-    assert all(host_of(text).matches("127.0.0.1") for text in hosts)
+    assert [
+        host.text for host in sorted(map(parse_account_host, hosts), key=lambda host: host.rank)
+    ] == ORDER
+    assert all(parse_account_host(text).matches("127.0.0.1") for text in hosts)
 
 
 @pytest.mark.parametrize(
@@ -50,8 +52,8 @@ def test_the_most_specific_one_is_first(hosts: list[str]) -> None:
     ],
 )
 def test_host_patterns_match_client_addresses(host: str, fits: str, fits_not: str | None) -> None:
-    assert host_of(host).matches(fits)
-    assert fits_not is None or not host_of(host).matches(fits_not)
+    assert parse_account_host(host).matches(fits)
+    assert fits_not is None or not parse_account_host(host).matches(fits_not)
 
 
 @pytest.mark.parametrize(
@@ -70,7 +72,7 @@ def test_host_patterns_match_client_addresses(host: str, fits: str, fits_not: st
 def test_host_patterns_that_no_client_can_match_are_refused(host: str, said: str) -> None:
     """MySQL takes some of them, and nobody can log in."""
     with pytest.raises(HostError, match=said):
-        host_of(host)
+        parse_account_host(host)
 
 
 @given(st.text("%_1.", max_size=40), st.ip_addresses(v=4))
@@ -85,4 +87,4 @@ def test_a_pattern_fits_as_step_by_step(pattern: str, address: object) -> None:
             ends = [rows[end] and sign in {"_", text[end]} for end in range(len(text))]
             rows = [False, *ends]
     if "%" in pattern or "_" in pattern:
-        assert host_of(pattern).matches(text) == rows[-1]
+        assert parse_account_host(pattern).matches(text) == rows[-1]

@@ -9,18 +9,18 @@ from pathlib import Path
 import pytest
 import trio.testing
 
-from kingbus.archive.verify import accepted_gaps, faults_of
+from kingbus.archive.verify import accepted_gaps, find_catalogue_faults
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
-from kingbus.health.released_texts import codes_of_search
+from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import plan_recovery
 from kingbus.relay.check import check_state
-from kingbus.search.ends import EndError, find_end
-from kingbus.search.limits import Code, joined
-from kingbus.search.question import Question, outside
-from kingbus.search.whole_log import whole_log
+from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
+from kingbus.search.limits import SearchWarningCode, joined
+from kingbus.search.question import SearchRequest, warn_outside_log
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.command import encode
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import (
@@ -170,13 +170,13 @@ async def test_archive_stores_all_binlogs_and_records_the_accepted_gap(tmp_path:
     await archive.archive_all()
     accept(node, gtids("a:5"))
     await archive.archiver.pieces.step()
-    assert archive.archiver.recoverable()[1] == gtids("a:1-4")
+    assert archive.archiver.latest_recoverable_point()[1] == gtids("a:1-4")
     go_on(node)
     await archive.archiver.pieces.step()
     read = ArchivedNode(node, store=archive.store)
     for _ in ("in pieces", "as a whole"):
         await read.archiver.refresh()
-        assert not list(faults_of(read.catalogue))
+        assert not list(find_catalogue_faults(read.catalogue))
         assert accepted_gaps(read.catalogue.files()) == [(AFTER, str(gtids(GAP)))]
         await archive.archive_all()
     restored = Restored(tmp_path / "data", planned(archive.store, first=AFTER), archive.store)
@@ -194,27 +194,31 @@ async def test_searches_and_recoveries_report_an_accepted_gap_as_missing(purged:
         archive.purge(purged)
 
     async def missing(backup: str, **end: object) -> GtidSet:
-        log = await whole_log(node.relay, archive.archiver)
-        return plan_recovery(log.state, gtids(backup), await find_end(log, **end)).missing
+        log = await open_log_with_archive(node.relay, archive.archiver)
+        return plan_recovery(log.state, gtids(backup), await find_recovery_end(log, **end)).missing
 
     assert not await missing("a:1", after=gtids("a:4"))
     assert not await missing("a:1", until=START + 3.5)
     assert not await missing("a:1,a:5-6", after=gtids("a:9"))
     for end in ({"after": gtids("a:7")}, {"before": gtids("a:7")}, {"until": START + 5.5}):
         assert await missing("a:1", **end) == gtids(GAP)
-    with pytest.raises(EndError, match="accepted gap"):
+    with pytest.raises(LogEndNotFoundError, match="accepted gap"):
         await missing("a:1", after=gtids("a:5"))
-    log = await whole_log(node.relay, archive.archiver)
+    log = await open_log_with_archive(node.relay, archive.archiver)
     for given, is_told in (
         ({"table": "shop.orders"}, True),
         ({"gtid": str(gtids("a:4-9"))}, True),
         ({"gtid": str(gtids("a:1-4"))}, False),
         ({"from": "2024-01-01 00:00:00"}, False),
     ):
-        limits = await outside(log, Question(given, limit=9))
+        limits = await warn_outside_log(log, SearchRequest(given, limit=9))
         told = joined(limits)
-        assert told == limits[Code.GAP]
-        assert codes_of_search({"warning": told}) == {Code.GAP} if is_told else not told
+        assert told == limits[SearchWarningCode.GAP]
+        assert (
+            derive_search_warning_codes({"warning": told}) == {SearchWarningCode.GAP}
+            if is_told
+            else not told
+        )
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 
@@ -282,5 +286,5 @@ async def test_a_discarded_transaction_stays_discarded_after_a_restore(tmp_path:
 async def test_a_recovery_includes_a_discarded_transaction_only_if_its_end_source_had_it() -> None:
     node = with_stray()
     for last, rest in (("a:4", [3, 4]), ("b:11", [3, 11])):
-        end = await find_end(node.relay, after=gtids(last))
+        end = await find_recovery_end(node.relay, after=gtids(last))
         assert sent(await node.dump(by_gtid("a:1-2", end=end))) == rest

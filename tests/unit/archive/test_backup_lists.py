@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, list_keys
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, find_backup_list_keys
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.restore_plan import Plan, plan_restore
-from kingbus.archive.verify import faults_of
+from kingbus.archive.verify import find_catalogue_faults
 from kingbus.pb.command_pb2 import (
     BackupNote,
     Command,
@@ -38,8 +38,8 @@ async def test_archive_restore_recovers_the_recorded_backups(tmp_path: Path) -> 
     assert not planned(kept).backups
     note(kept, "monthly")
     assert await kept.mirror.changed() == ""
-    assert len(list_keys(kept.node.store)) == 1
-    assert not list(faults_of(kept.node.catalogue))
+    assert len(find_backup_list_keys(kept.node.store)) == 1
+    assert not list(find_catalogue_faults(kept.node.catalogue))
     restored = Restored(tmp_path, planned(kept), kept.node.store)
     restored.close()
     restored.directory.close()
@@ -116,10 +116,10 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     kept.version = newest
     await kept.mirror.refresh()
     assert set(planned(kept).backups) == {"monthly"}
-    objects, (key,) = kept.node.store.objects, list_keys(kept.node.store)
+    objects, (key,) = kept.node.store.objects, find_backup_list_keys(kept.node.store)
     objects[key] = objects[key].replace(b":1-5", b":1-9")
     assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
-    assert [key in each.problem for each in faults_of(kept.node.catalogue)] == [True]
+    assert [key in each.problem for each in find_catalogue_faults(kept.node.catalogue)] == [True]
     await kept.mirror.step()
     assert set(planned(kept).backups) == {"monthly"}
 

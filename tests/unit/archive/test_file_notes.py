@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from kingbus.archive.archived_file import CATALOGUE, FILES
+from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX
 from kingbus.cli.archive.verify import ArchiveInStore, verified
-from kingbus.search.whole_log import whole_log
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.statements.statement import Table
 from tests.support import changes
 from tests.support.archived_node import ArchivedNode
@@ -38,8 +38,10 @@ async def archive_of(*, is_noted: bool, size: int = 0) -> ArchivedNode:
 async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]]:
     """What is found, and the numbers of the files that were fetched for it."""
     node.store.read.clear()
-    every = await found(await whole_log(node.node.relay, node.archiver), **criteria)
-    return numbers(every), sorted(int(key[-1]) for key in node.store.read if key.startswith(FILES))
+    every = await found(await open_log_with_archive(node.node.relay, node.archiver), **criteria)
+    return numbers(every), sorted(
+        int(key[-1]) for key in node.store.read if key.startswith(FILES_KEY_PREFIX)
+    )
 
 
 @pytest.mark.parametrize(("is_noted", "size"), [(True, 0), (False, 0), (True, 3)])
@@ -60,7 +62,7 @@ async def test_archive_search_scans_files_whose_table_notes_are_missing_or_inval
     node = await archive_of(is_noted=True)
     read_before = ArchiveInStore(node.store)
     assert not verified(read_before)["faults"]
-    for key in node.store.names(CATALOGUE):
+    for key in node.store.names(CATALOGUE_KEY_PREFIX):
         fields = json.loads(node.store.objects[key])
         del fields["notes"]
         node.store.objects[key] = json.dumps(fields | ({"notes": notes} if notes else {})).encode()

@@ -6,16 +6,16 @@ import pytest
 import trio
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.archiver import REFRESH_SECONDS
+from kingbus.archive.archiver import CATALOGUE_REFRESH_SECONDS
 from kingbus.archive.cleanup import (
-    EXCESS_SECONDS,
-    OBJECTS_AFTER_SECONDS,
+    OBJECT_DELETION_DELAY_SECONDS,
+    ORPHAN_SEARCH_PAUSE_SECONDS,
+    OVER_LIMIT_REPORT_SECONDS,
     POLL_SECONDS,
-    SWEEP_PAUSE_SECONDS,
 )
 from kingbus.archive.errors import StoreError
-from kingbus.archive.keep_policy import RetentionLimits, excess, outdated, stored_bytes
-from kingbus.archive.over_limit import over_limit
+from kingbus.archive.keep_policy import RetentionLimits, explain_over_limit, outdated, stored_bytes
+from kingbus.archive.over_limit import build_over_limit_problem
 from kingbus.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
 from kingbus.state.backups import Backup
 from tests.support.archive.retention import DAY, NOW, Kept, archive, kept_archive
@@ -80,15 +80,22 @@ async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest
     """Such as one of a server that is gone, which nobody remembers."""
     _, files = await archive()
     backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
-    found = excess(files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW)
+    found = explain_over_limit(
+        files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW
+    )
     assert found is not None and (found.reason, found.name) == ("backup", "old")
     assert (
-        excess(files, RetentionLimits(seconds=100 * DAY), first_held=9, backups=backups, now=NOW)
+        explain_over_limit(
+            files, RetentionLimits(seconds=100 * DAY), first_held=9, backups=backups, now=NOW
+        )
         is None
     )
     del backups["old"]
     assert (
-        excess(files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW) is None
+        explain_over_limit(
+            files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW
+        )
+        is None
     )
 
 
@@ -113,8 +120,11 @@ async def test_later_deletions_do_not_extend_the_grace_period_of_an_expired_file
                 stayed.setdefault(name, trio.current_time() - since)
         await trio.sleep(POLL_SECONDS)
     assert len(stayed) > 20
-    assert min(stayed.values()) >= OBJECTS_AFTER_SECONDS
-    assert max(stayed.values()) <= OBJECTS_AFTER_SECONDS + SWEEP_PAUSE_SECONDS + POLL_SECONDS
+    assert min(stayed.values()) >= OBJECT_DELETION_DELAY_SECONDS
+    assert (
+        max(stayed.values())
+        <= OBJECT_DELETION_DELAY_SECONDS + ORPHAN_SEARCH_PAUSE_SECONDS + POLL_SECONDS
+    )
 
 
 @pytest.mark.parametrize(
@@ -142,12 +152,12 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
         node.node.command(Command(user_changes=UserChanges(users=[user])))
     kept.read = {"reader": {"binlog.000002"}, "member": None}.get(reason, set())
     await kept.keeper.step()
-    assert not kept.keeper.lasting_excess, "it may pass"
-    await trio.sleep(EXCESS_SECONDS)
+    assert not kept.keeper.lasting_over_limit_reason, "it may pass"
+    await trio.sleep(OVER_LIMIT_REPORT_SECONDS)
     await kept.keeper.step()
-    found = kept.keeper.lasting_excess
+    found = kept.keeper.lasting_over_limit_reason
     assert found is not None and found.reason == reason
-    problem = over_limit(found)
+    problem = build_over_limit_problem(found)
     assert words in f"{problem.text} {problem.advice}"
     assert_complete(problem.action, problem.advice)
 
@@ -157,7 +167,7 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     if reason == "log":
         node.purge(2)
     await kept.keeper.step()
-    assert kept.keeper.lasting_excess is None
+    assert kept.keeper.lasting_over_limit_reason is None
     assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
@@ -167,10 +177,10 @@ async def test_a_catalogue_entry_is_deleted_before_its_file(autojump_clock: obje
     assert kept.left() == (5, 5)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
-    await trio.sleep(REFRESH_SECONDS)
+    await trio.sleep(CATALOGUE_REFRESH_SECONDS)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
-    await trio.sleep(OBJECTS_AFTER_SECONDS)
+    await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     await kept.keeper.step()
     assert kept.left() == (3, 3)
     replica = await kept.node.dump(by_gtid("a:1-10"))
@@ -189,7 +199,7 @@ async def test_nothing_is_deleted_while_a_member_does_not_report_its_reads(
     await kept.keeper.step()
     assert kept.left() == (4, 5)
     kept.read = {"binlog.000001"}  # a dump began just before its entry went
-    await trio.sleep(OBJECTS_AFTER_SECONDS)
+    await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
 
@@ -230,12 +240,12 @@ async def test_only_the_leader_deletes_orphaned_objects_and_resumes_after_reelec
     kept.node.store.objects |= {"files/readme.txt": b"", "files/binlog.000099": b""}
     await kept.keeper.step()
     kept.node.leads = False
-    await trio.sleep(OBJECTS_AFTER_SECONDS)
+    await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     await kept.keeper.step()
     assert kept.left() == (3, 7)
     kept.node.leads = True
     await kept.keeper.step()
-    await trio.sleep(OBJECTS_AFTER_SECONDS)
+    await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
     assert "files/readme.txt" in kept.node.store.objects
@@ -253,7 +263,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_damaged(
     keeper = Kept(other, RetentionLimits(seconds=100 * DAY))
     for _ in range(2):
         await keeper.keeper.step()
-        await trio.sleep(OBJECTS_AFTER_SECONDS)
+        await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     assert keeper.left() == (5, 5)
 
 
@@ -274,7 +284,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_missing_from_a_li
     await other.archiver.refresh()
     for _ in range(2):
         await keeper.keeper.step()
-        await trio.sleep(OBJECTS_AFTER_SECONDS)
+        await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     monkeypatch.undo()
     assert keeper.left() == (5, 5)
 
@@ -292,7 +302,7 @@ async def test_a_store_outage_during_deletion_never_leaves_an_entry_without_its_
         kept.node.store.calls_left = 1 << 30
         entries, files = kept.left()
         assert entries <= files
-        await trio.sleep(OBJECTS_AFTER_SECONDS)
+        await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
     assert kept.left() == (3, 3)
 
 

@@ -15,7 +15,7 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.file_stream import FileStream
-from kingbus.archive.piece_writer import TIDY_SECONDS
+from kingbus.archive.piece_writer import SUPERSEDED_PIECE_KEEP_SECONDS
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FILE_MAGIC
 from kingbus.cli.archive.verify import ArchiveInStore, verified
@@ -236,24 +236,24 @@ async def test_the_recoverable_time_and_gtids_cover_only_archived_transactions(
     is not archived yet does not take that back, and is not counted before it is."""
     growing = Growing([files_of(1, transactions=30)[0]])
     node, state = growing.node, growing.relay.relay.state
-    assert node.archiver.recoverable() == (None, GtidSet())
+    assert node.archiver.latest_recoverable_point() == (None, GtidSet())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(node.archiver.run)
         growing.receive(20)
         await trio.sleep(EVERY + 2)
         first = state.executed.copy()
-        assert node.archiver.recoverable() == (state.files[0].last_time, first)
+        assert node.archiver.latest_recoverable_point() == (state.files[0].last_time, first)
         node.quiet_at = 5000.0
         await trio.sleep(2)
-        assert node.archiver.recoverable() == (5000.0, first)
+        assert node.archiver.latest_recoverable_point() == (5000.0, first)
         growing.receive(10)
         await trio.sleep(2)
         growing.receive(10)
         node.quiet_at = 6000.0
         await trio.sleep(2)
-        assert node.archiver.recoverable()[0] == 5000.0
+        assert node.archiver.latest_recoverable_point()[0] == 5000.0
         await trio.sleep(EVERY)
-        assert node.archiver.recoverable() == (6000.0, state.executed)
+        assert node.archiver.latest_recoverable_point() == (6000.0, state.executed)
         nursery.cancel_scope.cancel()
 
 
@@ -276,9 +276,9 @@ async def test_archiving_a_closed_binlog_replaces_its_partial_uploads(
     assert not growing.left
     assert [file.row.closed for file in found] == [True, True, False]
     assert store.names("open/open/") == []
-    await trio.sleep(TIDY_SECONDS)
+    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
     await growing.write()
-    await trio.sleep(TIDY_SECONDS)
+    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
     await growing.write()
     assert {key.split("-")[1] for key in store.names("open/")} == {files[2].name}
     for file, source in zip(found_in(store), files, strict=True):
@@ -346,7 +346,7 @@ async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
                 await trio.sleep(0.01)
 
     def is_there() -> bool:
-        return node.archiver.recoverable()[1] == growing.relay.relay.state.executed
+        return node.archiver.latest_recoverable_point()[1] == growing.relay.relay.state.executed
 
     growing.receive(8)
     async with trio.open_nursery() as nursery:
@@ -516,9 +516,9 @@ async def test_small_uploaded_pieces_of_an_open_binlog_are_merged(autojump_clock
         growing.receive(5)
         await growing.write()
         await trio.sleep(EVERY)
-    await trio.sleep(2 * TIDY_SECONDS)
+    await trio.sleep(2 * SUPERSEDED_PIECE_KEEP_SECONDS)
     await growing.write()
-    await trio.sleep(TIDY_SECONDS)
+    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
     await growing.write()
     assert len(growing.node.store.names("open/")) < 20
     (found,) = found_in(growing.node.store)
@@ -557,7 +557,7 @@ async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
         growing.receive(6)
         await growing.write()
         await growing.node.archive_all()
-        await trio.sleep(TIDY_SECONDS)
+        await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
     assert [file.row.ordinal for file in found_in(growing.node.store)] == [1, 2, 3]
 
 

@@ -5,7 +5,14 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.archive.pieces import PART, PIECES_PER_JOIN, Piece, Pieces, after_file, find_pieces
+from kingbus.archive.pieces import (
+    MID_TRANSACTION_LEVEL,
+    PIECES_PER_JOIN,
+    Piece,
+    Pieces,
+    find_pieces,
+    key_after_file_pieces,
+)
 
 ENDS = (0, 3, 10, 11, 20, 35, 36, 50, 64, 80)
 """Where transactions end."""
@@ -25,7 +32,10 @@ def runs(draw: st.DrawFn) -> set[Piece]:
             draw(st.sets(st.integers(at + 1, end - 1), max_size=3)) if end > at + 1 else []
         )
         places = [at, *cuts, end]
-        run = [Piece(start, stop, 0 if stop == end else PART) for start, stop in pairwise(places)]
+        run = [
+            Piece(start, stop, 0 if stop == end else MID_TRANSACTION_LEVEL)
+            for start, stop in pairwise(places)
+        ]
         kept = draw(st.integers(1, len(run)))
         written |= set(run[:kept])
         if kept < len(run):
@@ -62,12 +72,14 @@ def test_what_is_superseded_is_not_needed(leaders: list[set[Piece]]) -> None:
 def test_pieces_are_reconstructed_from_their_object_names() -> None:
     """Also of files with dashes in their names; other objects are nobody's piece."""
     files = [
-        Pieces(9, "binlog.000009", {Piece(0, 4), Piece(4, 4), Piece(4, 1 << 40, PART)}),
+        Pieces(
+            9, "binlog.000009", {Piece(0, 4), Piece(4, 4), Piece(4, 1 << 40, MID_TRANSACTION_LEVEL)}
+        ),
         Pieces(10, "e2-3-my-binlog.000001", {Piece(0, 123_456, 2)}),
     ]
     keys = [file.key(piece) for file in files for piece in file.all]
     assert find_pieces([*keys, "open/readme", "open/1-a-2-3-0", "open/"]) == files
-    assert [key > after_file(9) for key in sorted(keys)] == [False, False, False, True]
+    assert [key > key_after_file_pieces(9) for key in sorted(keys)] == [False, False, False, True]
 
 
 def test_empty_last_piece_marks_the_end_of_a_binlog_file() -> None:
@@ -84,7 +96,7 @@ def test_merging_small_pieces_uploads_each_byte_only_a_few_times() -> None:
     for at in range(1000):
         pieces = pieces.with_piece(Piece(at, at + 1))
         sent += 1
-        while (joined := pieces.to_join(1 << 20)) is not None:
+        while (joined := pieces.plan_merged_piece(1 << 20)) is not None:
             pieces = pieces.with_piece(joined)
             sent += joined.size
         assert len(pieces.parts) <= 3 * PIECES_PER_JOIN
@@ -95,9 +107,12 @@ def test_merging_small_pieces_uploads_each_byte_only_a_few_times() -> None:
 def test_large_pieces_are_not_joined() -> None:
     """Nor those that end inside a transaction."""
     pieces = Pieces(1, "f", {Piece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)})
-    assert pieces.to_join(159) is None
-    assert pieces.to_join(160) == Piece(0, 160, 1)
+    assert pieces.plan_merged_piece(159) is None
+    assert pieces.plan_merged_piece(160) == Piece(0, 160, 1)
     parts = Pieces(
-        1, "f", {Piece(at, at + 1, PART) for at in range(PIECES_PER_JOIN)} | {Piece(16, 17)}
+        1,
+        "f",
+        {Piece(at, at + 1, MID_TRANSACTION_LEVEL) for at in range(PIECES_PER_JOIN)}
+        | {Piece(16, 17)},
     )
-    assert parts.to_join(1 << 20) is None
+    assert parts.plan_merged_piece(1 << 20) is None

@@ -6,7 +6,12 @@ from dataclasses import dataclass
 
 import trio
 
-from kingbus.archive.reads import READ_SECONDS, SILENT_SECONDS, ArchiveReads, ReadTrackingStore
+from kingbus.archive.reads import (
+    MEMBER_SILENCE_SECONDS,
+    RECENT_READ_SECONDS,
+    ArchiveReads,
+    ReadTrackingStore,
+)
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.memory_store import MemoryStore
 
@@ -41,7 +46,7 @@ def test_recent_reads_are_tracked_for_files_but_not_for_catalogue_entries() -> N
     assert store.get("files/one", 1, 1) == b"n"
     store.get("catalogue/1", 0, 1)
     assert store.read() == ["files/one"]
-    now[0] = READ_SECONDS + 1
+    now[0] = RECENT_READ_SECONDS + 1
     assert store.read() == []
 
 
@@ -66,9 +71,9 @@ async def test_files_in_use_are_collected_from_all_members(autojump_clock: objec
     members.are_down = True
     assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
     members.are_down = False
-    await trio.sleep(SILENT_SECONDS / 2)
+    await trio.sleep(MEMBER_SILENCE_SECONDS / 2)
     assert await asking.everywhere() is None
-    await trio.sleep(SILENT_SECONDS / 2 + 1)
+    await trio.sleep(MEMBER_SILENCE_SECONDS / 2 + 1)
     assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
 
 

@@ -10,7 +10,12 @@ from kingbus.admin.channels.source_report import has_source
 from kingbus.archive import restored_log
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import StoreError
-from kingbus.archive.restore_plan import LOG_SHARE, RestoreError, plan_restore, renewed
+from kingbus.archive.restore_plan import (
+    LOG_SIZE_OVERHEAD_FACTOR,
+    RestoreError,
+    plan_restore,
+    reload_file_description,
+)
 from kingbus.pb.command_pb2 import Command, SourceSkip
 from kingbus.relay.check import check_state
 from tests.support.archive.files import files_of
@@ -63,7 +68,7 @@ async def test_restore_loads_only_the_newest_binlogs_that_fit_the_reserved_disk_
     """The others stay in the archive, which goes on with them and with what is new."""
     archive, _ = await archive_of(5)
     files = archive.catalogue.files()
-    room = int(sum(file.size for file in files[-2:]) * LOG_SHARE) + 10
+    room = int(sum(file.size for file in files[-2:]) * LOG_SIZE_OVERHEAD_FACTOR) + 10
     plan = planned(archive.store, room=room)
     assert [file.row.ordinal for file in plan.files] == [4, 5]
     assert [file.row.ordinal for file in plan.left] == [1, 2, 3]
@@ -74,7 +79,7 @@ async def test_restore_loads_only_the_newest_binlogs_that_fit_the_reserved_disk_
     assert list(state.names_used) == [f"binlog.{number:06}" for number in range(1, 6)]
     assert [file.row.ordinal for file in archive.catalogue.before(state.files[0])] == [3, 2, 1]
     assert archive.archiver.has(state.files[0])
-    assert state.served_name_after(state.files[-1], "binlog.000002") == "e1-binlog.000002"
+    assert state.get_next_served_file_name(state.files[-1], "binlog.000002") == "e1-binlog.000002"
     with pytest.raises(RestoreError, match="reserve-data-size"):
         planned(archive.store, room=10)
     restored.close()
@@ -301,7 +306,9 @@ async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_plann
     await archive.archive_all()
     for key in archive.store.names("open/"):
         archive.store.delete(key)
-    restored = Restored(tmp_path / "data", plan, archive.store, renewed=partial(renewed, catalogue))
+    restored = Restored(
+        tmp_path / "data", plan, archive.store, renewed=partial(reload_file_description, catalogue)
+    )
     assert restored.newest.row.closed
     assert restored.relay.state.executed == restored.newest.after
     assert restored.newest.after.subtract(plan.files[-1].after)

@@ -113,7 +113,7 @@ def test_interrupted_s3_download_is_resumed(proxy: S3Proxy, prefix: str) -> None
     assert store.get("files/one", 10, 200_000) == content[10:200_010]
     asked = [each.headers["range"] for each in proxy.asked if "range" in each.headers]
     assert asked == ["bytes=10-200009", "bytes=1010-200009", "bytes=51010-200009"]
-    proxy.cuts += [0] * s3.READS_MAX
+    proxy.cuts += [0] * s3.READ_ATTEMPTS_MAX
     with pytest.raises(StoreError, match="files/one"):
         store.get("files/one", 0, 100)
     assert store.get("files/one", 0, 100) == content[:100]

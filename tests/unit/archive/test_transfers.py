@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kingbus.archive import s3_connection
-from kingbus.archive.chunks import read_twice
+from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.errors import DamagedError, StoreError
 from kingbus.archive.s3 import S3Store
 from kingbus.security.secrets import Secret
@@ -131,9 +131,9 @@ def only_good(data: bytes) -> bytes:
 
 def test_damage_is_reported_only_if_two_reads_return_the_same_bad_data() -> None:
     """Else the second counts, or it is the transfer that is to blame."""
-    assert read_twice(readings(b"good"), only_good) == b"good"
-    assert read_twice(readings(b"go", b"good"), only_good) == b"good"
+    assert read_with_retry_on_damage(readings(b"good"), only_good) == b"good"
+    assert read_with_retry_on_damage(readings(b"go", b"good"), only_good) == b"good"
     with pytest.raises(DamagedError):
-        read_twice(readings(b"bad", b"bad"), only_good)
+        read_with_retry_on_damage(readings(b"bad", b"bad"), only_good)
     with pytest.raises(StoreError, match="two readings"):
-        read_twice(readings(b"bad", b"worse"), only_good)
+        read_with_retry_on_damage(readings(b"bad", b"worse"), only_good)

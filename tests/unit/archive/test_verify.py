@@ -12,7 +12,7 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.checks import ArchiveChecks, PartCheckResult
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.errors import StoreError
-from kingbus.archive.verify import faults_of
+from kingbus.archive.verify import find_catalogue_faults
 from kingbus.cli.archive.verify import ArchiveInStore, verified
 from kingbus.cli.main import invoke
 from tests.support.archive.files import archived, files_of
@@ -105,7 +105,7 @@ async def test_verify_reports_a_catalogue_entry_of_another_cluster(
     catalogue = Catalogue(node.store)
     catalogue.take(catalogue.load())
     catalogue.files()[1].before.add(b"x" * 16, "", 1, 2)
-    (fault,) = faults_of(catalogue)
+    (fault,) = find_catalogue_faults(catalogue)
     assert "binlog.000002" in fault.file
     assert "another cluster" in fault.problem
 

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 import kingbus
-from kingbus.syscalls import memory_file, read_cached
+from kingbus.syscalls import create_memory_file, read_from_page_cache
 
 
 def outcome(descriptor: int, offset: int) -> bytes | int | None:
     buffer = memoryview(bytearray(8))[:4]
     try:
-        return bytes(buffer[: read_cached(descriptor, buffer, offset)])
+        return bytes(buffer[: read_from_page_cache(descriptor, buffer, offset)])
     except OSError as error:
         return error.errno
 
@@ -30,7 +30,7 @@ def test_read_cached_gives_the_same_result_without_rwf_nowait(
 
 
 def test_memory_file_descriptor_is_not_inheritable() -> None:
-    with os.fdopen(memory_file("test"), "wb") as file:
+    with os.fdopen(create_memory_file("test"), "wb") as file:
         assert not os.get_inheritable(file.fileno())
 
 

@@ -4,13 +4,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.errors import KingbusError
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
 
 @given(st.text(max_size=40), st.integers(4, 30))
 def test_it_is_printable_and_bounded(text: str, longest: int) -> None:
     """Whatever it was; what is fine stays as it is."""
-    shown = plain(text, longest)
+    shown = escape_and_truncate(text, longest)
     assert shown.isprintable()
     assert len(shown) <= longest
     shown.encode()
@@ -20,9 +20,9 @@ def test_it_is_printable_and_bounded(text: str, longest: int) -> None:
 
 def test_plain_escapes_control_characters_and_truncates_long_text() -> None:
     """So that an operator sees who sent them."""
-    assert plain("a\x1b[2Jb\udc80\u202e\n") == r"a\x1b[2Jb\udc80\u202e\n"
-    assert plain("a\nb\x07", keep="\n") == "a\nb\\x07"
-    assert plain("x" * 300) == "x" * 252 + "..."
+    assert escape_and_truncate("a\x1b[2Jb\udc80\u202e\n") == r"a\x1b[2Jb\udc80\u202e\n"
+    assert escape_and_truncate("a\nb\x07", keep="\n") == "a\nb\\x07"
+    assert escape_and_truncate("x" * 300) == "x" * 252 + "..."
 
 
 def test_error_messages_are_formatted_as_a_single_line() -> None:

@@ -1,7 +1,7 @@
 """Different programs have different versions. `scripts/drill upgrade` installs one over another."""
 
 from kingbus import __version__
-from kingbus.version import RELEASE, of_files, of_program
+from kingbus.version import RELEASE, of_files, program_version
 
 
 def test_the_version_comes_from_a_file_hash_in_a_checkout_and_from_pip_if_installed(tmp_path):
@@ -13,8 +13,8 @@ def test_the_version_comes_from_a_file_hash_in_a_checkout_and_from_pip_if_instal
         versions.append(of_files(package))
     assert len(set(versions)) == 4
     (package / "a.pyc").write_text("differs between machines")
-    assert of_program.__wrapped__(package) == versions[-1]
+    assert program_version.__wrapped__(package) == versions[-1]
 
     (tmp_path / "kingbus-0.3.0+g012345678.dist-info").mkdir()
-    assert of_program.__wrapped__(package) == "0.3.0+g012345678"
+    assert program_version.__wrapped__(package) == "0.3.0+g012345678"
     assert __version__.startswith(f"{RELEASE}+")

@@ -11,7 +11,7 @@ import zstandard
 import kingbus
 from kingbus import zstd
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.packed_sets import PACKED_FROM_BYTES, PackedSets
+from kingbus.state.packed_sets import PACKED_FROM_BYTES, CompressedGtidSets
 
 THREADS = 4
 CONTEXTS = {"ZstdCompressor", "ZstdDecompressor"}
@@ -40,7 +40,7 @@ def test_corrupt_zstd_frame_does_not_break_the_next_decompression() -> None:
 
 def test_threads_read_compressed_gtid_sets_at_once() -> None:
     """A recovery is planned in a thread, while the event loop finds where a replica starts."""
-    sets = PackedSets()
+    sets = CompressedGtidSets()
     contents = [compressible(ordinal) for ordinal in range(THREADS)]
     rows = [sets.pack(FileRow(ordinal=at, previous_gtids=each)) for at, each in enumerate(contents)]
     assert not any(row.previous_gtids for row in rows)

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from kingbus.binlog.boundary import (
     EventClass,
     OpenTransaction,
-    Phase,
     TransactionBoundaryParser,
+    TransactionPhase,
     classify_query,
     split_by_length,
     split_by_rules,
@@ -205,8 +205,8 @@ def test_statements_are_classified_like_mysqls_transaction_boundary_parser(text,
 
 def test_the_parsing_phase_of_an_open_transaction_carries_over_to_the_next_batch():
     """Behind BEGIN a statement does not end the transaction; behind the GTID event it does."""
-    inside = OpenTransaction(phase=Phase.INSIDE)
-    before = OpenTransaction(phase=Phase.BEFORE_STATEMENT)
+    inside = OpenTransaction(phase=TransactionPhase.INSIDE)
+    before = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)
     codes = np.array([C.STATEMENT], dtype=np.uint8)
 
     assert split_by_rules(codes, carried=inside).open is not None

@@ -4,7 +4,7 @@ import hypothesis.strategies as st
 import numpy as np
 from hypothesis import given
 
-from kingbus.binlog.checksum import are_intact, is_intact, with_crc
+from kingbus.binlog.checksum import all_have_valid_crc, append_crc, has_valid_crc
 
 PACKET_HEADER = 5
 
@@ -13,7 +13,7 @@ def run_of(bodies: list[bytes], first_sequence: int, before: bytes) -> tuple[byt
     """Bytes, then a packet for each body with its checksum; and where the packets lie."""
     data, places = bytearray(before), []
     for at, body in enumerate(bodies):
-        event = with_crc(body)
+        event = append_crc(body)
         places.append(len(data))
         data += (len(event) + 1).to_bytes(3, "little")
         data += bytes(((first_sequence + at) & 0xFF, 0)) + event
@@ -22,7 +22,7 @@ def run_of(bodies: list[bytes], first_sequence: int, before: bytes) -> tuple[byt
 
 def intact(data: bytearray, places: list[int]) -> bool:
     words = np.ndarray((len(data) - 3,), "<u4", data, 0, (1,))
-    return are_intact(memoryview(data), words, np.array(places), len(data))
+    return all_have_valid_crc(memoryview(data), words, np.array(places), len(data))
 
 
 events = st.lists(st.binary(min_size=4, max_size=80), min_size=1, max_size=20) | st.lists(
@@ -49,6 +49,6 @@ def test_a_changed_event_is_noticed(bodies: list[bytes], first: int, draw: st.Da
     at = draw.draw(st.integers(begin, end - 1))
     data[at] ^= draw.draw(st.integers(1, 255))
     kept = bytes(data)
-    assert not is_intact(data[begin:end])
+    assert not has_valid_crc(data[begin:end])
     assert not intact(data, places)
     assert data == kept

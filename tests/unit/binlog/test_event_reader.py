@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.errors import AnonymousTransactionError, MalformedEventError
 from kingbus.binlog.event_reader import EventReader
-from kingbus.binlog.events import GTID_TIMESTAMP, GTID_TIMESTAMP_BYTES
+from kingbus.binlog.events import GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_OFFSET
 from kingbus.binlog.receive_buffer import ReceiveBuffer
 from tests.support.events import MODERN, OLD, BinlogFile
 
@@ -103,7 +103,7 @@ def test_truncated_transaction_length_in_a_gtid_event_is_malformed(length):
     """And not read on in the checksum after it."""
     type_, body = BinlogFile("bin.1").gtid_event(A, 1, "", 0)
     whole = bytes(4) + bytes((type_,)) + bytes(14) + body
-    cut = whole[: GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES - 1] + b"\1" + length
+    cut = whole[: GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES - 1] + b"\1" + length
 
     assert at_once([whole, cut]) is one_by_one([whole, cut]) is MalformedEventError
 

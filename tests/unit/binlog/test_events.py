@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.binlog import artificial
-from kingbus.binlog.checksum import ChecksumAlgorithm, is_intact, with_crc
+from kingbus.binlog.checksum import ChecksumAlgorithm, append_crc, has_valid_crc
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
     BrokenFileError,
@@ -16,7 +16,7 @@ from kingbus.binlog.errors import (
     SourceErrorPacket,
     SourceLostTailError,
     UnknownFileError,
-    error_packet,
+    exception_for_err_packet,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
@@ -144,7 +144,7 @@ def test_heartbeats_and_rotates_round_trip(position, name, crc):
     assert Rotate.decode(rotate, crc_bytes=crc_bytes) == Rotate(position=position, file_name=name)
     for event in (v1, v2, rotate):
         assert EventHeader.decode(event).size == len(event)
-        assert is_intact(event) == crc
+        assert has_valid_crc(event) == crc
 
 
 def test_gtid_events_of_real_servers_are_read():
@@ -220,30 +220,32 @@ def test_garbage_bodies_are_refused_with_the_one_error(type_, body, crc):
 @given(st.binary(min_size=1, max_size=200), st.data())
 def test_one_flipped_bit_is_noticed(data, draw):
     """The residue check fails for every single flipped bit."""
-    event = bytearray(with_crc(data))
-    assert is_intact(event)
+    event = bytearray(append_crc(data))
+    assert has_valid_crc(event)
     bit = draw.draw(st.integers(0, len(event) * 8 - 1))
     event[bit // 8] ^= 1 << (bit % 8)
 
-    assert not is_intact(event)
+    assert not has_valid_crc(event)
 
 
 def test_error_packets_are_classified_by_their_error_number_and_text():
     """Number and text decide between reconnecting, asking otherwise, and an operator."""
-    assert type(error_packet(2013, "HY000", "Lost connection")) is SourceErrorPacket
+    assert type(exception_for_err_packet(2013, "HY000", "Lost connection")) is SourceErrorPacket
     assert not SourceErrorPacket.fatal and FatalSourceErrorPacket.fatal
-    assert isinstance(error_packet(1236, "HY000", "purged"), FatalSourceErrorPacket)
+    assert isinstance(exception_for_err_packet(1236, "HY000", "purged"), FatalSourceErrorPacket)
     without = "Cannot replicate anonymous transaction when AUTO_POSITION = 1, at file ..."
-    assert isinstance(error_packet(1236, "HY000", without), AnonymousTransactionError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", without), AnonymousTransactionError)
     early = "Cannot replicate anonymous transaction when @@GLOBAL.GTID_MODE = ON, at file ..."
-    assert "ON_PERMISSIVE" in error_packet(1236, "HY000", early).explain()
-    assert isinstance(error_packet(1045, "28000", "Access denied"), FatalSourceErrorPacket)
+    assert "ON_PERMISSIVE" in exception_for_err_packet(1236, "HY000", early).explain()
+    assert isinstance(
+        exception_for_err_packet(1045, "28000", "Access denied"), FatalSourceErrorPacket
+    )
     replaced = "A replica with the same server_uuid/server_id as this replica has connected"
-    assert isinstance(error_packet(1236, "HY000", replaced), ReplacedAtSourceError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", replaced), ReplacedAtSourceError)
     tail = "Client requested source to start replication from position > file size"
-    assert isinstance(error_packet(1236, "HY000", tail), SourceLostTailError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", tail), SourceLostTailError)
     unknown = "Could not find first log file name in binary log index file"
-    assert isinstance(error_packet(1236, "HY000", unknown), UnknownFileError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", unknown), UnknownFileError)
     assert not DifferentFileError.fatal
 
 
@@ -257,7 +259,7 @@ def test_error_packets_are_classified_by_their_error_number_and_text():
     ],
 )
 def test_a_source_error_about_an_unreadable_event_is_classified_as_a_broken_file(text: str) -> None:
-    assert type(error_packet(1236, "HY000", text)) is BrokenFileError
+    assert type(exception_for_err_packet(1236, "HY000", text)) is BrokenFileError
 
 
 _VARIABLES = [

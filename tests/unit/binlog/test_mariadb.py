@@ -5,29 +5,34 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog import artificial
-from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.errors import (
-    BeginsInsideError,
     DifferentFileError,
-    FallingNumberError,
+    DumpStartsMidFileError,
     FatalSourceErrorPacket,
+    FileHeadReceivedError,
     GapError,
-    HeadReceivedError,
     InconsistentTransactionError,
     MalformedEventError,
     MalformedStreamError,
     ReplacedAtSourceError,
+    SequenceOutOfOrderError,
     SourceLostTailError,
-    error_packet,
+    exception_for_err_packet,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import query_text
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.binlog.ingest import IngestStream, ResumePoint
-from kingbus.binlog.mariadb import MariaDBGtid, decode_gtid_list, fake_gtid_list
-from kingbus.binlog.mariadb_compat import replacement, types_to_change
-from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position, key_of, split_key
-from kingbus.binlog.mariadb_order import state_text
+from kingbus.binlog.mariadb import MariaDBGtid, build_artificial_gtid_list, decode_gtid_list
+from kingbus.binlog.mariadb_compat import replacement, unsupported_event_types
+from kingbus.binlog.mariadb_gtid import (
+    MalformedPositionError,
+    Position,
+    make_domain_server_key,
+    split_domain_server_key,
+)
+from kingbus.binlog.mariadb_order import format_gtid_binlog_state
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.servers.wire.commands import by_gtid
@@ -51,7 +56,7 @@ def test_sets_of_mariadb_survive_text_and_bytes(parts):
     """With holes, and with numbers that do not begin at 1."""
     made = GtidSet()
     for (domain, server), one, other in parts:
-        made.add(key_of(domain, server), "", min(one, other), max(one, other))
+        made.add(make_domain_server_key(domain, server), "", min(one, other), max(one, other))
     assert gtids(str(made)) == made
     assert GtidSet.decode(made.encode()) == made
 
@@ -63,13 +68,15 @@ def test_a_position_is_the_end_of_each_domain(last):
     assert Position.parse(str(position)) == position
     made = gtids(str(position))
     for domain, (server, number) in last.items():
-        made.add(key_of(domain, server + 1), "", 1, number - 1) if number > 1 else None
+        made.add(
+            make_domain_server_key(domain, server + 1), "", 1, number - 1
+        ) if number > 1 else None
     assert Position.of(made) == position
     assert position.contains(made)
     beyond = {domain: (1, number + 1) for domain, (_, number) in last.items()}
     assert Position(beyond).covers(position)
     assert not last or not position.covers(Position(beyond))
-    assert Position(beyond).beyond(position) == Position(beyond)
+    assert Position(beyond).domains_ahead_of(position) == Position(beyond)
 
 
 @pytest.mark.parametrize("text", ["0-1", "0-1-0", "0-1-x", "4294967296-1-1", "0-1-5..4", "0-1-5-6"])
@@ -85,9 +92,9 @@ def test_gtids_are_written_as_mariadb_writes_them():
     """In sets, alone, and beside MySQL's, which look alike at their beginning."""
     uuid = "10000000-1111-2222-3333-444444444444:1-5"
     assert str(gtids(f"0-1-5,{uuid}")) in {f"0-1-5,{uuid}", f"{uuid},0-1-5"}
-    assert format_gtid(key_of(7, 2101), "", 9) == "7-2101-9"
+    assert format_gtid(make_domain_server_key(7, 2101), "", 9) == "7-2101-9"
     several = gtids("0-1-3..5:8..9,0-2-5,1-1-1")
-    assert state_text(several, Position.of(several)) == "0-2-5,0-1-9,1-1-1"
+    assert format_gtid_binlog_state(several, Position.of(several)) == "0-2-5,0-1-9,1-1-1"
 
 
 # Events -----------------------------------------------------------------------------------------
@@ -112,7 +119,7 @@ def test_events_captured_from_mariadb_are_parsed() -> None:
     assert not decode_gtid_list(EMPTY_LIST_CAPTURED, crc_bytes=4)
     assert str(decode_gtid_list(FAKE_LIST_CAPTURED, crc_bytes=4)) == "0-2101-9"
     position = Position.parse("0-2101-9")
-    assert fake_gtid_list(position, 552, server_id=2101, crc=True) == FAKE_LIST_CAPTURED
+    assert build_artificial_gtid_list(position, 552, server_id=2101, crc=True) == FAKE_LIST_CAPTURED
     begin = replacement(GTID_CAPTURED, 0, crc=True)
     assert begin is not None and query_text(begin, crc_bytes=4) == b"BEGIN"
     for size in range(len(EMPTY_LIST_CAPTURED) - 4):
@@ -125,7 +132,7 @@ def test_events_captured_from_mariadb_are_parsed() -> None:
 @pytest.mark.parametrize("annotate", [True, False])
 def test_replacement_events_have_the_length_of_the_original_events(crc, capability, annotate):
     """And an intact checksum; what is left out is so only for who tolerates holes."""
-    table = types_to_change(capability, annotate=annotate)
+    table = unsupported_event_types(capability, annotate=annotate)
     for stored in some_of_everything(crc=crc).events:
         if not table[stored.event[4]]:
             continue
@@ -135,7 +142,7 @@ def test_replacement_events_have_the_length_of_the_original_events(crc, capabili
             continue
         assert len(made) == len(stored.event)
         assert made[4] in {EventType.QUERY, EventType.USER_VAR}
-        assert not crc or is_intact(made)
+        assert not crc or has_valid_crc(made)
         # Size, position and time stay; who reads on finds the next event where it is.
         assert made[:4] + made[5:17] == stored.event[:4] + stored.event[5:17]
         if made[4] == EventType.QUERY:
@@ -143,7 +150,7 @@ def test_replacement_events_have_the_length_of_the_original_events(crc, capabili
             assert text == b"BEGIN" or b"# Dummy event".startswith(text[:13])
             is_group = stored.event[4] == EventType.GTID_MARIADB and not stored.event[31] & 1
             assert (text == b"BEGIN") == is_group
-    assert not types_to_change(4, annotate=True).any()
+    assert not unsupported_event_types(4, annotate=True).any()
 
 
 # Streams ----------------------------------------------------------------------------------------
@@ -300,7 +307,7 @@ def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     file = some_of_everything()
     skipped = next(e.start for e in file.events if e.gtid is not None and e.gtid[2] == 4)
     had = gtids("0-1-3")
-    told = fake_gtid_list(Position.of(had), skipped, server_id=1, crc=True)
+    told = build_artificial_gtid_list(Position.of(had), skipped, server_id=1, crc=True)
     head = [event.event for event in file.events[:3]]
     tail = [event.event for event in file.events if event.start >= skipped]
     rotate = artificial.fake_rotate(file.name, 4, server_id=1, crc=True)
@@ -313,7 +320,9 @@ def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     more = [MariaDBFile(file.name)]
     more[0].position, more[0].events = file.position, []
     more[0].insert(8)
-    told = fake_gtid_list(Position.of(state.executed), file.position, server_id=1, crc=True)
+    told = build_artificial_gtid_list(
+        Position.of(state.executed), file.position, server_id=1, crc=True
+    )
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
     grown = [event.event for event in more[0].events]
@@ -342,7 +351,9 @@ def test_a_start_between_domains_takes_what_each_lacks(domains, cuts, piece):
     assert Position.of(state.executed).last == {
         domain: (1, last) for domain, last in enumerate(numbers) if last
     }
-    held = [e for e in file.events if e.gtid and e.gtid[2] > ends[split_key(e.gtid[0])[0]]]
+    held = [
+        e for e in file.events if e.gtid and e.gtid[2] > ends[split_domain_server_key(e.gtid[0])[0]]
+    ]
     assert sum(len(batch.meta.transaction_packets) // 4 for batch in batches) == len(held)
     row = state.files[0]
     for event in held:
@@ -426,14 +437,16 @@ def test_if_a_dump_starts_mid_file_the_file_header_is_first_fetched_by_position(
     head = file.events[1].end
     skipped = next(e.start for e in file.events if e.gtid is not None and e.gtid[2] == 4)
     for had, begins in ((gtids("0-1-3"), skipped), (GtidSet(), head)):
-        with pytest.raises(BeginsInsideError, match=f"{file.name} at position {begins}") as caught:
+        with pytest.raises(
+            DumpStartsMidFileError, match=f"{file.name} at position {begins}"
+        ) as caught:
             ingest(fresh(executed=had.copy()), file.begun_inside(begins, had))
         assert caught.value.file_name == file.name
 
         stream = IngestStream(fresh(executed=had.copy()), head_only=True)
         stream.receive(b"".join(packets_of(file.sent_from(4))))
         batches = stream.take(idle=True)
-        with pytest.raises(HeadReceivedError):
+        with pytest.raises(FileHeadReceivedError):
             stream.take(idle=True)
         state = applied(batches, start_set=had)
         assert state.visible.position == head
@@ -460,7 +473,7 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
     with pytest.raises(InconsistentTransactionError, match="0-1-4 after 0-1-5"):
         ingest(fresh(), file.sent_from(4))
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
-    with pytest.raises(FallingNumberError, match="0-2-4 after number 5"):
+    with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after number 5"):
         ingest(fresh(may_fall=False), file.sent_from(4))
     with pytest.raises(GapError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
@@ -484,7 +497,7 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
 )
 def test_mariadb_error_packets_are_classified(code, text, kind):
     """As the same ones of MySQL, which has other numbers and words for them."""
-    assert type(error_packet(code, "HY000", text)) is kind
+    assert type(exception_for_err_packet(code, "HY000", text)) is kind
 
 
 def test_second_gtid_list_event_in_one_binlog_is_malformed():

@@ -8,7 +8,7 @@ import numpy as np
 from hypothesis import given
 from numpy.typing import NDArray
 
-from kingbus.binlog.receive_buffer import PACKET_HEADER, ReceiveBuffer
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, ReceiveBuffer
 
 CAPACITY = 1 << 20
 
@@ -33,9 +33,9 @@ def other_packet(payload: bytes) -> bytes:
 
 def by_lengths(data: bytes, at: int, until: int) -> tuple[list[int], int]:
     offsets = []
-    while at < min(until, len(data) - PACKET_HEADER + 1):
+    while at < min(until, len(data) - PACKET_HEADER_BYTES + 1):
         offsets.append(at)
-        at += PACKET_HEADER + int.from_bytes(data[at : at + 3], "little")
+        at += PACKET_HEADER_BYTES + int.from_bytes(data[at : at + 3], "little")
     if at > len(data):
         at = offsets.pop()
     return offsets, at
@@ -86,7 +86,7 @@ def test_packet_offsets_of_many_small_events_are_found_without_walking_each_leng
     )
     buffer = buffer_of(data)
     buffer.walk(0, 1000)
-    guessed, stop = buffer._guess(0, len(data) - PACKET_HEADER + 1)
+    guessed, stop = buffer._guess(0, len(data) - PACKET_HEADER_BYTES + 1)
     offsets, _ = by_lengths(data, 0, len(data))
     assert buffer._is_dense
     assert (guessed.tolist(), stop) == (offsets, len(data))

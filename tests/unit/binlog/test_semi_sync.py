@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kingbus.binlog import semi_sync
 from kingbus.binlog.errors import MalformedStreamError
-from kingbus.binlog.semi_sync import SemiSyncStream, acknowledgement
+from kingbus.binlog.semi_sync import SemiSyncStream, build_ack_packet
 
 SHORT = 60  # instead of 16 MiB - 1
 
@@ -166,6 +166,6 @@ def test_a_framing_error_ends_the_stream_after_the_complete_events():
 
 def test_semi_sync_ack_matches_the_bytes_sent_by_a_real_replica():
     """The captured one."""
-    assert acknowledgement("binlog.000006", 0x255) == (
+    assert build_ack_packet("binlog.000006", 0x255) == (
         bytes.fromhex("160000 00 ef 5502000000000000") + b"binlog.000006"
     )

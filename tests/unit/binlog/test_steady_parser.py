@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.binlog.checksum import with_crc
+from kingbus.binlog.checksum import append_crc
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream, ResumePoint
 from kingbus.binlog.semi_sync import SemiSyncStream
-from kingbus.binlog.steady_parser import INCOMPLETE, STEADY_BYTES_MAX
+from kingbus.binlog.steady_parser import FAST_PATH_BYTES_MAX, INCOMPLETE_TRANSACTION
 from kingbus.pb.command_pb2 import Command
 from kingbus.state.command import encode
 from tests.support.events import MODERN, OLD, BinlogFile, frame, query
@@ -156,8 +156,8 @@ class Reader:
 
     def steady(self, data):
         before = self.state()
-        batch = self.stream.take_steady(self.held + data, self.semi_sync, STEADY_BYTES_MAX)
-        if batch is None or batch is INCOMPLETE:
+        batch = self.stream.take_steady(self.held + data, self.semi_sync, FAST_PATH_BYTES_MAX)
+        if batch is None or batch is INCOMPLETE_TRANSACTION:
             assert self.state() == before
         if batch is None:
             self.general(data)
@@ -242,7 +242,7 @@ def test_both_paths_agree_on_any_stream(kind, random):
         which = random.randrange(len(events))
         if oddity in {6, 7}:
             event = changed(events[which], random.randrange(len(events[which])), 1 << number % 8)
-            events[which] = with_crc(event[:-4]) if kind.crc else event
+            events[which] = append_crc(event[:-4]) if kind.crc else event
         elif oddity == 8:
             events[which : which + 1] = [events[which]] * random.choice([0, 2])
         packets = source.packets(events, asks=random.random() < 0.7)

@@ -9,7 +9,7 @@ import pytest
 from kingbus.cli.main import invoke
 from kingbus.cli.run import standalone
 from kingbus.pb.command_pb2 import LogEnd, MemberAttributes, User
-from kingbus.storage.at_rest import AtRestStatus
+from kingbus.storage.at_rest import LogEncodingStatus
 from tests.support.admin.fakes import FakeArchive
 from tests.support.admin.running_api import RunningApi
 from tests.support.lost_majority import Machine
@@ -205,7 +205,7 @@ def test_status_prints_the_verdict_first_and_internals_only_with_verbose(
     assert text.startswith("OK 2 of 2 members up; one more failure stops the cluster\n")
     assert "leader" in text
     assert "state_hash" not in text
-    api.pair.at_rest = AtRestStatus(
+    api.pair.at_rest = LogEncodingStatus(
         level=3,
         key_id="5eed",
         data_bytes=400,

@@ -13,7 +13,7 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.main import invoke
 from kingbus.health.checks.replicas import _forget_advice
-from kingbus.texts import one_line, shell_word, shell_words, sql_string
+from kingbus.texts import escape_to_one_line, quote_shell_word, quote_shell_words, quote_sql_string
 
 FOREIGN = "[bold]x\nforged\r\x1b[2J\x85\u2028\u202e\u2066\ud800"
 NAMES = ["a b", "x; echo y", "it's", "$HOME", "`id`", "-h", "*", "", "ü", "a\nb\n", "%s\\\x1b"]
@@ -29,7 +29,7 @@ def words_in_a_shell(text: str) -> list[str]:
 
 @pytest.mark.process
 def test_quoted_names_are_parsed_back_unchanged_by_a_shell() -> None:
-    quoted = " ".join(map(shell_word, NAMES))
+    quoted = " ".join(map(quote_shell_word, NAMES))
     assert quoted.isprintable()
     assert words_in_a_shell(quoted) == NAMES
 
@@ -43,7 +43,7 @@ def test_the_suggested_forget_command_quotes_the_replica_uuid_for_the_shell(uuid
 
 
 def test_quotes_and_backslashes_are_escaped_in_sql_string_literals() -> None:
-    assert sql_string("a'; b\\") == "'a''; b\\\\'"
+    assert quote_sql_string("a'; b\\") == "'a''; b\\\\'"
 
 
 def test_text_output_escapes_control_characters_and_json_output_keeps_them(
@@ -104,7 +104,7 @@ def test_shell_quoted_file_names_with_special_characters_work_in_bash(tmp_path: 
     names = ["a b", "it's", "-v", "$HOME", "`id`", "~", "*", "a\nb\n", "\x1b[m", "caf\udce9", "é!"]
     for number, name in enumerate(names):
         (tmp_path / name).write_text(f"{number} ")
-    command = one_line(f"cat {shell_words(map(Path, names))}")
+    command = escape_to_one_line(f"cat {quote_shell_words(map(Path, names))}")
     found = subprocess.run(["bash", "-c", command], cwd=tmp_path, capture_output=True, check=True)
     assert found.stdout.split() == [b"%d" % number for number in range(len(names))]
 

@@ -7,7 +7,11 @@ from typing import Any
 import pytest
 import typer
 
-from kingbus.cli.common.help_sections import OTHER_PURPOSE, PURPOSES, add_sections
+from kingbus.cli.common.help_sections import (
+    COMMANDS_BY_HELP_HEADING,
+    OTHER_COMMANDS_HEADING,
+    add_help_sections,
+)
 from kingbus.cli.main import command_tree, invoke
 
 
@@ -19,7 +23,10 @@ def _groups(group: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def test_every_command_belongs_to_exactly_one_help_section() -> None:
-    assert {path: sorted(" ".join(each.values()).split()) for path, each in PURPOSES.items()} == {
+    assert {
+        path: sorted(" ".join(each.values()).split())
+        for path, each in COMMANDS_BY_HELP_HEADING.items()
+    } == {
         path: sorted(name for name, command in group.commands.items() if not command.hidden)
         for path, group in _groups(command_tree())
     }
@@ -36,21 +43,21 @@ def test_group_help_shows_untruncated_descriptions_under_section_headings(
         assert max(map(len, text.splitlines())) <= min(columns, 80), text
         listing = text.partition("\nCommands:\n")[2]
         expected = []
-        for purpose, names in PURPOSES[path].items():
+        for purpose, names in COMMANDS_BY_HELP_HEADING[path].items():
             expected += purpose.split()
             for name in names.split():
                 expected += [name, *group.commands[name].help.partition("\n\n")[0].split()]
         assert listing.split() == expected
         # This is how a program finds the commands.
         found = re.findall(r"^  (\S+)", listing, re.MULTILINE)
-        assert found == " ".join(PURPOSES[path].values()).split()
+        assert found == " ".join(COMMANDS_BY_HELP_HEADING[path].values()).split()
 
 
 def test_command_without_a_help_section_is_still_listed() -> None:
     app = typer.Typer(rich_markup_mode=None)
     app.command("status", help="Show the state.")(lambda: None)
     app.command("novel", help="Do something new.")(lambda: None)
-    group = add_sections(typer.main.get_command(app))
+    group = add_help_sections(typer.main.get_command(app))
     assert group.get_help(typer.Context(group)).endswith(
-        f" {OTHER_PURPOSE}\n  novel   Do something new."
+        f" {OTHER_COMMANDS_HEADING}\n  novel   Do something new."
     )

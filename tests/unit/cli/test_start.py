@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.cli.common.help_sections import EVERYDAY
+from kingbus.cli.common.help_sections import COMMON_OPTIONS_BY_COMMAND
 from kingbus.cli.main import SUBCOMMANDS, command_tree, invoke
 from tests.support.relay_node import RelayNode
 
@@ -61,7 +61,7 @@ def test_top_level_help_mentions_the_emergency_commands(capsys: pytest.CaptureFi
 
 def test_help_lists_everyday_commands_first(capsys: pytest.CaptureFixture[str]) -> None:
     """Each name of the table is in the first section, and the others are still listed."""
-    for path, names in EVERYDAY.items():
+    for path, names in COMMON_OPTIONS_BY_COMMAND.items():
         assert invoke([*path.split(), "--help"]) == 0
         text = capsys.readouterr().out
         first, _, rest = text.partition("\nMore ")

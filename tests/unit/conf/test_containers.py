@@ -17,7 +17,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from kingbus import config
-from kingbus.daemon.startup.replacement import removed_hint
+from kingbus.daemon.startup.replacement import rejoin_instructions
 from kingbus.version import RELEASE, of_files
 from tests.support import skips
 from tests.support.cluster import KingbusNode
@@ -182,7 +182,7 @@ def test_removed_member_in_kubernetes_gets_a_hint_to_delete_its_pvc_and_pod(
     node = config.parse_text(KUBERNETES["ConfigMap", "kingbus"]["data"]["kingbus-1.yaml"])
     claim = PODS["volumeClaimTemplates"][0]["metadata"]["name"]
     command = f"kubectl -n kingbus delete pvc/{claim}-kingbus-1 pod/kingbus-1"
-    assert removed_hint(node).endswith(command)
+    assert rejoin_instructions(node).endswith(command)
 
 
 @pytest.mark.process

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kingbus import metrics
-from kingbus.daemon.site_gauge import QUESTIONS
+from kingbus.daemon.site_gauge import STATUS_QUESTIONS
 from tests.support import installations
 
 CONF = Path(__file__).resolve().parents[3] / "conf"
@@ -93,7 +93,7 @@ def exported_by(
         f"kingbus_raft_is_leader{{{own}}}": int(leads),
         f"kingbus_raft_has_leader{{{own}}}": int(has_leader),
     }
-    for question in QUESTIONS:
+    for question in STATUS_QUESTIONS:
         for (channel, text), value in answers.items():
             labels = f'question="{question}",answer="{text} {question}"'
             labels += f',channel="{channel}"' if channel else ""
@@ -139,7 +139,7 @@ def test_first_dashboard_row_shows_one_current_status_per_channel(tmp_path: Path
     tests = []
     for name, (series, lines) in SITUATIONS.items():
         checks = []
-        for question, panel in zip(QUESTIONS, FIRST_ROW, strict=True):
+        for question, panel in zip(STATUS_QUESTIONS, FIRST_ROW, strict=True):
             shown = {f"{text} {question}": value for text, value in lines.items()}
             samples = [
                 {"labels": f'{{text="{text}"}}', "value": value}

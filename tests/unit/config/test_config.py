@@ -247,10 +247,10 @@ def test_admin_api_listens_on_loopback_unless_authentication_is_configured() -> 
     """A reachable admin-url opens only with a token or when told so."""
     reachable = MINIMAL | {"admin-url": "http://10.1.2.3:9595"}
 
-    assert str(config.parse(reachable).admin_listen) == "127.0.0.1:9595"
+    assert str(config.parse(reachable).admin_listen_address) == "127.0.0.1:9595"
     assert any("loopback" in str(w) or "127.0.0.1" in w for w in config.parse(reachable).warnings())
     for auth in ({"token-file": "/t"}, {"accounts": True}, {"insecure": True}):
-        assert str(config.parse(reachable | {"auth": auth}).admin_listen) == "10.1.2.3:9595"
+        assert str(config.parse(reachable | {"auth": auth}).admin_listen_address) == "10.1.2.3:9595"
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ import pytest
 from kingbus import config
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
-from kingbus.admin.channels.source_change import changed_source, merged_source
+from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.server_url import server_url
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, is_valid_host
+from kingbus.cli.common.server_url import parse_server_url
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, is_valid_host
 from kingbus.membership.member import normalize_url
 from kingbus.pb.command_pb2 import SourceConfig
 from tests.support.config_files import MINIMAL, problems
@@ -40,15 +40,15 @@ def test_host_names_are_checked_for_valid_syntax() -> None:
 def test_api_requests_with_an_invalid_host_name_are_refused(
     body: type[schema.Body], fields: dict[str, object]
 ) -> None:
-    with pytest.raises(ValueError, match=IMPOSSIBLE_HOST):
+    with pytest.raises(ValueError, match=INVALID_HOST_MESSAGE):
         body.model_validate(fields)
 
 
 def test_statements_and_options_with_an_invalid_host_name_are_refused() -> None:
-    with pytest.raises(BadRequestError, match=IMPOSSIBLE_HOST):
-        changed_source(STORED, schema.ChangeSource(host="c..d"))
-    with pytest.raises(UsageError, match=f"--source: {IMPOSSIBLE_HOST}"):
-        server_url(f"mysql://u@{ADDRESS}", "--source", password="")
+    with pytest.raises(BadRequestError, match=INVALID_HOST_MESSAGE):
+        apply_change_source_sql(STORED, schema.ChangeSource(host="c..d"))
+    with pytest.raises(UsageError, match=f"--source: {INVALID_HOST_MESSAGE}"):
+        parse_server_url(f"mysql://u@{ADDRESS}", "--source", password="")
 
 
 @pytest.mark.parametrize(
@@ -64,12 +64,14 @@ def test_statements_and_options_with_an_invalid_host_name_are_refused() -> None:
 )
 def test_configurations_with_an_invalid_host_name_are_refused(keys: dict[str, object]) -> None:
     (problem,) = problems(**keys).values()
-    assert IMPOSSIBLE_HOST in problem
+    assert INVALID_HOST_MESSAGE in problem
 
 
 def test_settings_stored_with_an_invalid_host_name_can_still_be_changed_or_removed() -> None:
     assert normalize_url(URL) == schema.RemoveMember(name="n", peer_url=URL).peer_url == URL
-    assert ADDRESS in merged_source(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
-    assert ADDRESS in changed_source(STORED, schema.ChangeSource(password="new")).addresses
+    assert (
+        ADDRESS in merge_source_change(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
+    )
+    assert ADDRESS in apply_change_source_sql(STORED, schema.ChangeSource(password="new")).addresses
     spare = config.parse(MINIMAL | {"source": {"addrs": list(STORED.addresses), "user": "u"}})
-    assert list(spare.warnings()) == [f"source.addrs: {ADDRESS}: {IMPOSSIBLE_HOST}"]
+    assert list(spare.warnings()) == [f"source.addrs: {ADDRESS}: {INVALID_HOST_MESSAGE}"]

@@ -8,14 +8,14 @@ import httpx
 import pytest
 import trio
 
-from kingbus.accounts.token_verifiers import verifier_of
+from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.http.access import Access, App
+from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
-from kingbus.admin.status.open_members import mixed_warning, probe
+from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
 from kingbus.daemon.authentication import ClusterAuthentication
 from kingbus.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
-from kingbus.state.authentication import cluster_authentication, to_announce
+from kingbus.state.authentication import build_auth_announcement, cluster_authentication
 from kingbus.state.command import encode
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import PeerUnreachableError
@@ -34,7 +34,7 @@ def test_only_a_config_change_disables_authentication_and_a_member_removal_does_
     present = set(members)
 
     def configure(member: int, configured: Authentication) -> None:
-        announced = to_announce(member, configured, members, present)
+        announced = build_auth_announcement(member, configured, members, present)
         members[member] = MemberAttributes(member_id=member, authentication=announced)
 
     def tokens() -> list[bytes] | None:
@@ -69,7 +69,7 @@ async def test_lagging_member_does_not_withdraw_its_authentication_requirement()
         assert cluster_authentication(member.node.state.members, {own}).required == is_required
 
 
-async def status(app: App, method: str, path: str, token: str = "") -> int:
+async def status(app: AsgiApp, method: str, path: str, token: str = "") -> int:
     headers = {"authorization": f"Bearer {token}"} if token else {}
     transport = httpx.ASGITransport(app=app)  # type: ignore[arg-type]
     async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
@@ -81,15 +81,15 @@ async def test_a_member_accepts_tokens_configured_on_other_members() -> None:
     required = Authentication(
         required=True,
         tokens=[
-            verifier_of(b"admin:token", salt=b"s", only_reads=False),
-            verifier_of(b"reader", salt=b"s", only_reads=True),
+            make_token_verifier(b"admin:token", salt=b"s", only_reads=False),
+            make_token_verifier(b"reader", salt=b"s", only_reads=True),
         ],
     )
 
     async def inherited() -> Authentication:
         return required
 
-    app = create_app(Pair().n2.operations, version="1", access=Access(of_cluster=inherited))
+    app = create_app(Pair().n2.operations, version="1", access=AccessSettings(of_cluster=inherited))
     stop = ("PUT", "/binlog/syncer/stop")
     for token, of_reading, of_change in (
         ("", 401, 401),
@@ -207,7 +207,7 @@ async def test_partly_authenticated_cluster_gets_a_warning_until_all_members_are
 
 def test_warning_appears_only_if_some_members_require_authentication_and_others_do_not() -> None:
     """The loopback of another machine is not looked for on this one."""
-    hidden = probe("http://127.0.0.1:1", "http://db2.example:5001")
-    assert "probably n2" in mixed_warning({"n1": "protected", "n2": hidden})
-    assert not mixed_warning({"n1": "open", "n2": hidden})
-    assert not mixed_warning({"n1": "protected", "n2": None})
+    hidden = probe_auth_requirement("http://127.0.0.1:1", "http://db2.example:5001")
+    assert "probably n2" in mixed_auth_warning({"n1": "protected", "n2": hidden})
+    assert not mixed_auth_warning({"n1": "open", "n2": hidden})
+    assert not mixed_auth_warning({"n1": "protected", "n2": None})

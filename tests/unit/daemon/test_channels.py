@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.daemon.channels import RESTART_SECONDS, Channels
+from kingbus.daemon.channels import CHANNEL_RESTART_SECONDS, Channels
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import add_channel
 from tests.support.relay.channels import Inert, transferred
@@ -81,7 +81,7 @@ def two_channels(failing: str) -> Channels:
 async def test_a_failure_in_a_named_channel_stops_only_that_channel(autojump_clock: object) -> None:
     """It begins again after a pause, and the others go on."""
     channels = two_channels("orders")
-    with trio.move_on_after(2 * (1 + RESTART_SECONDS) + 0.5):
+    with trio.move_on_after(2 * (1 + CHANNEL_RESTART_SECONDS) + 0.5):
         await channels.run()
     assert {name: each.starts for name, each in channels.all().items()} == {"": 1, "orders": 3}
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from kingbus.daemon.disk import NodeDisk
-from kingbus.state.retention import index_share
+from kingbus.state.retention import compute_database_budget
 from kingbus.threads import Threads
 
 RESERVE = 80 << 20
-SHARE = index_share(RESERVE)
+SHARE = compute_database_budget(RESERVE)
 
 
 @dataclass

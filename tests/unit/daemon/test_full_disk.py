@@ -17,7 +17,7 @@ SIZE = 1000
 class Node:
     looks = 0
 
-    def recheck_room(self):
+    def recheck_disk_space(self):
         self.looks += 1
 
 
@@ -91,7 +91,7 @@ async def test_log_write_blocked_by_a_full_disk_is_reported_until_it_succeeds(au
     async with trio.open_nursery() as nursery:
         nursery.start_soon(world.room.run, node, world.changed)
         for _ in range(5):
-            await world.room.for_log(NoRoomError("the disk of /log is full"))
+            await world.room.wait_for_log_space(NoRoomError("the disk of /log is full"))
             assert "/log" in world.room.reason
         assert world.changes <= 1
         await trio.sleep(5)

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from kingbus.daemon import identity
-from kingbus.daemon.identity import NEEDED_SECONDS_MAX, IdentityDraw
+from kingbus.daemon.identity import URGENT_WAIT_SECONDS_MAX, IdentityDraw
 from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
-from kingbus.state.command import COMMAND_VERSION, IDENTITY_VERSION
+from kingbus.state.command import CLUSTER_IDENTITY_VERSION, COMMAND_VERSION
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import binlog
 from tests.support.relay_node import RelayNode
@@ -49,10 +49,10 @@ async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
         state = RelayState()
         draw = leader_of(state, monkeypatch, COMMAND_VERSION, COMMAND_VERSION)
         assert not await draw.step(needs_key=True)
-        await trio.sleep(NEEDED_SECONDS_MAX)
+        await trio.sleep(URGENT_WAIT_SECONDS_MAX)
         assert not await draw.step()
         if is_old:
-            state.members[2] = MemberAttributes(command_version=IDENTITY_VERSION - 1)
+            state.members[2] = MemberAttributes(command_version=CLUSTER_IDENTITY_VERSION - 1)
         else:
             assert await draw.step(needs_key=True)
         assert await draw.step()
@@ -69,4 +69,4 @@ def test_a_cluster_identity_that_may_already_be_in_use_is_never_replaced() -> No
         state = node.relay.state
         assert not state.apply(state.index + 1, DRAWN).accepted
         assert RelayState.from_record(state.to_record()).drawn_identity == number
-    assert drawn.relay.state.to_record().version == IDENTITY_VERSION
+    assert drawn.relay.state.to_record().version == CLUSTER_IDENTITY_VERSION

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import trio
 
 from kingbus import metrics
-from kingbus.admin.status.backlogs import Backlogs
-from kingbus.daemon.problem_gauge import STALE_SECONDS, ProblemGauge
+from kingbus.admin.status.backlogs import BacklogMeter
+from kingbus.daemon.problem_gauge import RESULT_STALE_SECONDS, ProblemGauge
 
 
 class StalledDisk:
@@ -38,7 +38,7 @@ async def test_a_stale_health_check_result_is_exported_as_a_problem(autojump_clo
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gauge.run)
         counts = [await scraped()]
-        autojump_clock.jump(STALE_SECONDS)
+        autojump_clock.jump(RESULT_STALE_SECONDS)
         counts.append(await scraped())
         assert not [sample for each in metrics.SITE_ANSWER.collect() for sample in each.samples]
         disk.works.set()
@@ -51,7 +51,7 @@ async def test_backlog_is_reported_as_unknown_when_the_disk_read_times_out(autoj
     disk = StalledDisk()
     state = SimpleNamespace(visible=SimpleNamespace(index=9))
     log = SimpleNamespace(state=state, reading=trio.CancelScope, read_rows=disk.read)
-    backlogs = Backlogs(
+    backlogs = BacklogMeter(
         node=SimpleNamespace(status=lambda: SimpleNamespace(leader_id=1, member_id=1)),
         transport=None,
         channels=lambda: {"": SimpleNamespace(relay=log)},

@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from kingbus.admin.recovery.recoveries import UNUSED_SECONDS
+from kingbus.admin.recovery.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS
 from kingbus.binlog.gtid import GtidSet
-from kingbus.daemon.recoveries import SERVED_SECONDS, RecoveryLeases, renewed_expiry
+from kingbus.daemon.recoveries import FINISHED_LEASE_SECONDS, RecoveryLeases, renewed_expiry
 from kingbus.pb.command_pb2 import Command, User, UserChanges
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.connections import Connection, RunningDump
-from kingbus.replicas.dump.request import ALL_SENT, SENDING, DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpProgress, DumpRequest
 from kingbus.state.command import encode
 from tests.support.admin.fakes import Member1, Pair
 
@@ -22,12 +22,22 @@ NOW = 1_000_000_000
 @pytest.mark.parametrize(
     ("left", "is_served", "is_news", "seconds"),
     [
-        (UNUSED_SECONDS, False, True, UNUSED_SECONDS),  # it is in time
-        (UNUSED_SECONDS // 3, False, False, UNUSED_SECONDS),
-        (UNUSED_SECONDS, True, True, SERVED_SECONDS),  # everything was sent
-        (UNUSED_SECONDS, True, False, UNUSED_SECONDS),  # another node serves another server
-        (SERVED_SECONDS // 3, True, False, SERVED_SECONDS),
-        (SERVED_SECONDS - 100, True, False, SERVED_SECONDS - 100),
+        (
+            UNUSED_RECOVERY_EXPIRY_SECONDS,
+            False,
+            True,
+            UNUSED_RECOVERY_EXPIRY_SECONDS,
+        ),  # it is in time
+        (UNUSED_RECOVERY_EXPIRY_SECONDS // 3, False, False, UNUSED_RECOVERY_EXPIRY_SECONDS),
+        (UNUSED_RECOVERY_EXPIRY_SECONDS, True, True, FINISHED_LEASE_SECONDS),  # everything was sent
+        (
+            UNUSED_RECOVERY_EXPIRY_SECONDS,
+            True,
+            False,
+            UNUSED_RECOVERY_EXPIRY_SECONDS,
+        ),  # another node serves another server
+        (FINISHED_LEASE_SECONDS // 3, True, False, FINISHED_LEASE_SECONDS),
+        (FINISHED_LEASE_SECONDS - 100, True, False, FINISHED_LEASE_SECONDS - 100),
     ],
 )
 def test_recovery_lease_extension_depends_on_whether_data_was_served(
@@ -73,9 +83,12 @@ async def test_a_recovery_expires_sooner_after_all_its_data_has_been_sent() -> N
     """An hour after its server, wherever that is connected; a server that is there keeps it."""
     pair = Pair()
     leader, follower = Kept(pair, pair.n1), Kept(pair, pair.n2)
-    await leader.expire_in(UNUSED_SECONDS)
-    connection = follower.connect(SENDING)
-    for state, seconds in ((SENDING, UNUSED_SECONDS), (ALL_SENT, SERVED_SECONDS)):
+    await leader.expire_in(UNUSED_RECOVERY_EXPIRY_SECONDS)
+    connection = follower.connect(STATE_SENDING)
+    for state, seconds in (
+        (STATE_SENDING, UNUSED_RECOVERY_EXPIRY_SECONDS),
+        (STATE_ALL_SENT, FINISHED_LEASE_SECONDS),
+    ):
         assert connection.dump is not None
         connection.dump.progress.state = state
         for kept in (leader, follower):
@@ -83,12 +96,12 @@ async def test_a_recovery_expires_sooner_after_all_its_data_has_been_sent() -> N
         assert follower.left() == pytest.approx(seconds, abs=60)
 
     follower.connections.clear()
-    await leader.expire_in(UNUSED_SECONDS)
+    await leader.expire_in(UNUSED_RECOVERY_EXPIRY_SECONDS)
     await follower.keeper.step()
-    assert follower.left() == pytest.approx(UNUSED_SECONDS, abs=60)
+    assert follower.left() == pytest.approx(UNUSED_RECOVERY_EXPIRY_SECONDS, abs=60)
     follower.recovered.add("r")  # it came and went between two looks
     await follower.keeper.step()
-    assert follower.left() == pytest.approx(SERVED_SECONDS, abs=60)
+    assert follower.left() == pytest.approx(FINISHED_LEASE_SECONDS, abs=60)
     assert not follower.recovered
 
     await leader.expire_in(-1)
@@ -109,7 +122,7 @@ async def test_clients_of_a_removed_recovery_are_disconnected() -> None:
     pair = Pair()
     kept = Kept(pair, pair.n2)
     await kept.expire_in(60)
-    connection = kept.connect(SENDING)
+    connection = kept.connect(STATE_SENDING)
     await kept.keeper.step()
     assert not connection.scope.cancel_called
     await pair.n2.operations.recoveries.remove("r")

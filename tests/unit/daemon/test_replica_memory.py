@@ -7,14 +7,16 @@ from typing import Any
 
 import pytest
 
-from kingbus.daemon.replica_memory import AWAY_SECONDS_MIN, ReplicaMemory
-from kingbus.state.retention import Need
+from kingbus.daemon.replica_memory import RESTORED_AGE_SECONDS_MIN, ReplicaMemory
+from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import REPLICAS_FILE
+from kingbus.storage.layout import REPLICA_POSITIONS_FILE
 from kingbus.threads import Threads
 
-AWAY = Need(replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", refusal="ahead")
-ATTACHED = Need(replica="b", index=9, seen_seconds_ago=0)
+AWAY = ReplicaRetentionNeed(
+    replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", refusal="ahead"
+)
+ATTACHED = ReplicaRetentionNeed(replica="b", index=9, seen_seconds_ago=0)
 
 
 def memory(path: Path, *, now: float, cluster_id: int = 1) -> ReplicaMemory:
@@ -32,7 +34,7 @@ async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_p
     await memory(tmp_path, now=1000).keep([AWAY, ATTACHED])
     assert memory(tmp_path, now=1002).read() == [
         replace(AWAY, seen_seconds_ago=102),
-        replace(ATTACHED, seen_seconds_ago=AWAY_SECONDS_MIN),
+        replace(ATTACHED, seen_seconds_ago=RESTORED_AGE_SECONDS_MIN),
     ]
     assert memory(tmp_path, now=0).read()[0] == AWAY
     assert memory(tmp_path, now=1002, cluster_id=2).read() == []
@@ -47,12 +49,12 @@ async def test_replica_list_is_saved_only_when_changed_or_after_a_failed_write(
     await kept.keep([AWAY])
     path.mkdir()
     await kept.keep([AWAY])
-    (path / REPLICAS_FILE).unlink()
+    (path / REPLICA_POSITIONS_FILE).unlink()
     await kept.keep([AWAY])
     assert kept.read() == []
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": 1, "time": "x"}', "\udcff"])
 def test_corrupt_replica_list_file_is_ignored(tmp_path: Path, text: str) -> None:
-    (tmp_path / REPLICAS_FILE).write_text(text, errors="surrogateescape")
+    (tmp_path / REPLICA_POSITIONS_FILE).write_text(text, errors="surrogateescape")
     assert memory(tmp_path, now=0).read() == []

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from kingbus.daemon.configured.reconcile import reconcile
-from kingbus.daemon.side_tasks import PROBATION_SECONDS, SideTasks
+from kingbus.daemon.side_tasks import PROBLEM_CLEAR_SECONDS, SideTasks
 from kingbus.pb.command_pb2 import Command
 from kingbus.state.command import encode
 from kingbus.storage.errors import FatalStorageError
@@ -24,7 +24,7 @@ async def test_failed_background_task_restarts_with_backoff_and_is_reported_unti
     assert starts == [0, 1, 3, 7]
     (problem,) = tasks.problems()
     assert "'journal' failed: AssertionError: its own mistake" in problem.text
-    await trio.sleep(PROBATION_SECONDS)
+    await trio.sleep(PROBLEM_CLEAR_SECONDS)
     assert not list(tasks.problems())
 
 

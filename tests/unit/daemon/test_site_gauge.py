@@ -7,7 +7,7 @@ import pytest
 
 from kingbus import metrics
 from kingbus.admin.api.replies import InstanceData
-from kingbus.daemon.site_gauge import QUESTIONS, export_answers
+from kingbus.daemon.site_gauge import STATUS_QUESTIONS, export_answers
 from tests.support.health.reports import NOW, Facts, healthy_report, put
 
 OLD, NEW = "10.0.0.9:3306", "10.0.0.8:3306"
@@ -65,7 +65,7 @@ def _exported(report: Any, channel: str = "") -> list[tuple[str, float]]:
 
 
 def _not_judged(text: str) -> list[tuple[str, float]]:
-    return [(text, -1)] * len(QUESTIONS)
+    return [(text, -1)] * len(STATUS_QUESTIONS)
 
 
 def test_the_site_gauges_show_the_new_primary_after_a_failover(relay: Facts) -> None:

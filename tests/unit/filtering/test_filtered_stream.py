@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.artificial import build_event
-from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.outbox import Packets, UnfilterableError
-from kingbus.filtering.savepoints import Savepoints
+from kingbus.filtering.savepoints import SavepointRenamer
 from kingbus.filtering.stream import FilteredStream
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.replicas.dump.transaction_bounds import unfilterable
@@ -110,7 +110,7 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
                 if end - at - 4 < FULL:
                     whole, event = event[1:], b""
                     assert EventHeader.decode(whole).size == len(whole)
-                    assert not crc or is_intact(whole)
+                    assert not crc or has_valid_crc(whole)
                     yield whole
     assert not event
 
@@ -213,7 +213,7 @@ def test_a_compressed_transaction_is_not_held_in_memory():
 
 @pytest.mark.parametrize("name", ["é", "secret", "a``long_and_secret_name"])
 def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
-    points, text = Savepoints(), f"SAVEPOINT `{name}`".encode()
+    points, text = SavepointRenamer(), f"SAVEPOINT `{name}`".encode()
     renamed = points.renamed(text)
     assert len(renamed) <= len(text)
     assert name.encode() not in renamed

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.filtering.statements import Action, Ruling, StatementFilter, judge
+from kingbus.filtering.statements import Action, FilterDecision, StatementFilter, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements import reader
 from kingbus.statements.query_events import Query
@@ -120,19 +120,21 @@ REPLACED = {
 }
 
 
-def verdict(text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8) -> Ruling:
+def verdict(
+    text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8
+) -> FilterDecision:
     data = text.encode() if isinstance(text, str) else text
     return judge(data, database=database, patterns=PATTERNS, sql_mode=mode, charset=charset)
 
 
 @pytest.mark.parametrize("text", KEPT.splitlines())
 def test_statements_that_the_replica_needs_are_kept(text: str) -> None:
-    assert verdict(text) == Ruling(Action.KEEP)
+    assert verdict(text) == FilterDecision(Action.KEEP)
 
 
 @pytest.mark.parametrize("text", DROPPED.splitlines())
 def test_statements_that_the_replica_does_not_need_are_dropped(text: str) -> None:
-    assert verdict(text) == Ruling(Action.DROP)
+    assert verdict(text) == FilterDecision(Action.DROP)
 
 
 @pytest.mark.parametrize("text", REFUSED.splitlines())
@@ -195,7 +197,7 @@ def test_a_data_change_is_dropped_unless_it_may_affect_the_listed_tables() -> No
 
 
 def test_unlisted_default_database_is_removed_from_a_kept_statement() -> None:
-    assert verdict("TRUNCATE crm.a", "secret") == Ruling(Action.KEEP, database="")
+    assert verdict("TRUNCATE crm.a", "secret") == FilterDecision(Action.KEEP, database="")
 
 
 @pytest.mark.parametrize(

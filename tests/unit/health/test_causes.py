@@ -5,7 +5,7 @@ from typing import Any
 
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import Finding, group_findings
-from kingbus.health.table import LIST_INSTANCES, TABLE
+from kingbus.health.table import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
@@ -24,7 +24,7 @@ def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[
 
 
 def problem(code: str, subject: str, action: str) -> dict[str, str]:
-    named = {"code": code, "severity": TABLE[code].severity, "subject": subject}
+    named = {"code": code, "severity": PROBLEM_KINDS_BY_CODE[code].severity, "subject": subject}
     return named | {"text": f"{subject} has {code}", "action": action, "step": action}
 
 
@@ -72,7 +72,7 @@ def test_dead_replica_and_the_failover_it_blocks_merge_into_one_finding(
     healthy: Facts,
 ) -> None:
     down = problem("instance-down", REPLICA, START)
-    unready = problem("failover-unready", SOURCE, LIST_INSTANCES)
+    unready = problem("failover-unready", SOURCE, LIST_INSTANCES_COMMAND)
     codes, (found,) = shown(healthy, away(None), site(down, unready, replicas=(REPLICA,)))
     assert codes == ["instance-down", "failover-unready", "replica-away"]
     assert found.action == START
@@ -84,14 +84,14 @@ def test_a_suspect_replica_explains_a_blocked_failover_only_if_it_is_the_only_re
 ) -> None:
     problems = (
         problem("instance-suspect", REPLICA, "rebuild it"),
-        problem("failover-unready", SOURCE, LIST_INSTANCES),
+        problem("failover-unready", SOURCE, LIST_INSTANCES_COMMAND),
     )
     assert len(shown(healthy, site(*problems, replicas=(REPLICA,)))[1]) == 1
     assert len(shown(healthy, site(*problems, replicas=(REPLICA, OTHER)))[1]) == 2
 
 
 def test_a_failover_obstacle_is_merged_into_a_finding_with_the_same_action(healthy: Facts) -> None:
-    action = TABLE["semi-sync-off"].action
+    action = PROBLEM_KINDS_BY_CODE["semi-sync-off"].action
     problems = (problem(code, SOURCE, action) for code in ("semi-sync-off", "failover-unready"))
     (found,) = shown(healthy, site(*problems))[1]
     assert (found.code, found.action) == ("semi-sync-off", action)

@@ -11,17 +11,17 @@ from typing import Any, get_args
 import pytest
 
 import kingbus
-from kingbus.admin.http.page.replica_rows import rows_of
+from kingbus.admin.http.page.replica_rows import build_replica_rows
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
 from kingbus.cli.main import invoke
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import Finding, finding, group_findings, worst_of
+from kingbus.health.checks.finding import Finding, finding, group_findings, worst_finding_level
 from kingbus.health.replica_states import State
 from kingbus.health.status_rows import replica_rows
-from kingbus.health.table import TABLE
-from kingbus.health.verdict import verdict_of
-from kingbus.source.choice.decision import DIVERGENCES, RULES
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.health.verdict import derive_cluster_verdict
+from kingbus.source.choice.decision import DIVERGENCE_PROBLEM_CODES, SOURCE_DECISION_RULES
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import seen
 from tests.support.health.reports import (
@@ -42,7 +42,7 @@ def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[Findi
     for fault in faults:
         fault(facts)
     findings = find_problems(facts, NOW)
-    return str(verdict_of(facts["cluster"], findings)), findings
+    return str(derive_cluster_verdict(facts["cluster"], findings)), findings
 
 
 def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(
@@ -50,13 +50,13 @@ def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(
 ) -> None:
     """BROKEN is never OK, and doctor fails for whatever is listed."""
     assert judged(healthy) == ("OK 3 of 3 members up; 1 more failure is tolerated", [])
-    for code, kind in TABLE.items():
+    for code, kind in PROBLEM_KINDS_BY_CODE.items():
         for is_mild in {False, bool(kind.mild_if)}:
             found = finding(code, "n1", "it is ill", is_mild=is_mild)
-            is_ok = verdict_of(healthy["cluster"], [found]).status == "OK"
+            is_ok = derive_cluster_verdict(healthy["cluster"], [found]).status == "OK"
             assert is_ok == (found.severity == "warning"), code
             assert not (is_ok and found.is_broken), code
-            assert worst_of([found]) != "OK"
+            assert worst_finding_level([found]) != "OK"
             assert "`" not in found.action, code
 
 
@@ -70,9 +70,14 @@ def test_every_command_in_a_suggested_action_gets_the_channel_and_admin_options(
 
 
 def test_every_raised_problem_code_is_in_the_problem_table() -> None:
-    stops = {each.code for each in RULES if each.action == "stop"}
-    assert stops - DIVERGENCES.keys() == {"unfit", "other-server", "filtered", "elsewhere"}
-    raised = set(DIVERGENCES.values())
+    stops = {each.code for each in SOURCE_DECISION_RULES if each.action == "stop"}
+    assert stops - DIVERGENCE_PROBLEM_CODES.keys() == {
+        "unfit",
+        "other-server",
+        "filtered",
+        "elsewhere",
+    }
+    raised = set(DIVERGENCE_PROBLEM_CODES.values())
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
         if "import OTHER, Problem" in (text := path.read_text()) or "problems import P" in text:
             for call in ast.walk(ast.parse(text)):
@@ -80,7 +85,7 @@ def test_every_raised_problem_code_is_in_the_problem_table() -> None:
                     codes = [each.value for each in call.keywords if each.arg == "code"]
                     raised |= {each.value for each in codes if isinstance(each, ast.Constant)}
     assert len(raised) > 20
-    assert raised - TABLE.keys() == set()
+    assert raised - PROBLEM_KINDS_BY_CODE.keys() == set()
 
 
 @pytest.mark.parametrize(("code", "severity"), [("disk-full", "degraded"), ("of-0.9", "down")])
@@ -131,7 +136,7 @@ def test_a_replicas_state_has_the_same_name_in_status_doctor_events_and_the_page
     known = seen("b", None, is_cut_off=gone["is_cut_off"])
     need = replace(known.need, refusal=gone.get("refusal", ""), seen_seconds_ago=60)
     (event,) = observations.replicas([replace(known, need=need)], {0: ""}, facts["archive"])
-    *_, in_page = rows_of(facts["cluster_status"], {}, facts["archive"])
+    *_, in_page = build_replica_rows(facts["cluster_status"], {}, facts["archive"])
     assert {replica_rows(facts)[0]["state"], in_page["state"], event.state} == {state}
     assert event.code == found.code
     for text in (found.text, found.problem, event.text):

@@ -10,9 +10,9 @@ import pytest
 
 from kingbus.admin.api import replies, schema
 from kingbus.cli.main import invoke
-from kingbus.cli.status import _show
+from kingbus.cli.status import _print_status_report
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.site import Site, sites_of
+from kingbus.health.site import Site, summarize_channels
 from tests.support.admin.running_api import RunningApi
 from tests.support.first_screen_terminal import answers_in, first_screen, instances_in
 from tests.support.health.reports import Captured, Facts, dead, healthy
@@ -81,12 +81,12 @@ def guarded(healthy: Facts, count: int = 3, **told: Any) -> Facts:
 
 
 def site_of(report: Any) -> Site:
-    (site,) = sites_of(report, find_problems(report, time.time()), time.time())
+    (site,) = summarize_channels(report, find_problems(report, time.time()), time.time())
     return site
 
 
 def shown(report: Any, capsys: Captured) -> str:
-    _show(report, find_problems(report, time.time()), verbose=False)
+    _print_status_report(report, find_problems(report, time.time()), verbose=False)
     return capsys.readouterr().out
 
 
@@ -187,7 +187,7 @@ def test_site_status_is_unknown_without_a_leader(healthy: Facts) -> None:
     assert {row["state"] for row in site["instances"]} == {"unknown"}
     assert {row["fitness"] for row in site["instances"]} == {None, "unchecked"}
     report["source"] = {"status": None, "error": "no leader"}
-    assert sites_of(report, [], time.time()) == []
+    assert summarize_channels(report, [], time.time()) == []
 
 
 @pytest.mark.parametrize(

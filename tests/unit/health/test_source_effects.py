@@ -2,9 +2,9 @@
 
 import pytest
 
-from kingbus.health.checks.sources import _not_pulled
-from kingbus.health.source_effects import waiting_commits
-from kingbus.health.table import END_MAINTENANCE
+from kingbus.health.checks.sources import _build_not_replicating_finding
+from kingbus.health.source_effects import describe_waiting_commits
+from kingbus.health.table import END_MAINTENANCE_COMMAND
 
 ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
 
@@ -22,14 +22,16 @@ ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
 def test_the_waiting_commits_warning_follows_the_last_known_semi_sync_settings(
     is_configured: bool, settings: dict[str, str] | None, end: str
 ) -> None:
-    told = waiting_commits({"semi_sync": is_configured, "source_semi_sync": settings})
+    told = describe_waiting_commits({"semi_sync": is_configured, "source_semi_sync": settings})
     assert told.endswith(end)
     assert bool(told) == bool(end)
 
 
 def test_no_promotion_is_advised_during_maintenance() -> None:
     down = {"status": "connecting", "error": "refused"}
-    assert "promote" in _not_pulled(down, "source").action
-    paused = _not_pulled(down | {"problems": [{"step": END_MAINTENANCE}]}, "source")
+    assert "promote" in _build_not_replicating_finding(down, "source").action
+    paused = _build_not_replicating_finding(
+        down | {"problems": [{"step": END_MAINTENANCE_COMMAND}]}, "source"
+    )
     assert paused.action.startswith("start the source again")
     assert "promote" not in paused.advice

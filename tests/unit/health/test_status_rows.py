@@ -8,10 +8,10 @@ import trio
 from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.output import say
 from kingbus.cli.main import invoke
-from kingbus.cli.status import _show_or_complain, watched
-from kingbus.health.status_rows import reach_lines
-from kingbus.health.summary import duration
-from kingbus.health.table import TABLE
+from kingbus.cli.status import _print_status_or_error, watched
+from kingbus.health.status_rows import format_log_retention_lines
+from kingbus.health.summary import format_duration_rounded_down
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.node.status import PeerStatus
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.transport.peer import PeerFacts
@@ -20,7 +20,10 @@ from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached, seen
 
 Captured = pytest.CaptureFixture[str]
-TWO_VOTERS = ["! cluster: it has only two voters", f"  to do: {TABLE['no-redundancy'].action}"]
+TWO_VOTERS = [
+    "! cluster: it has only two voters",
+    f"  to do: {PROBLEM_KINDS_BY_CODE['no-redundancy'].action}",
+]
 
 
 def sections(capsys: Captured) -> dict[str, list[str]]:
@@ -88,7 +91,7 @@ def test_status_shows_the_exit_reason_of_a_stopped_member(
     n1, n2 = api.pair.n1, api.pair.n2
     del api.pair.transport.status[n1.node.id]
     reason, loop = b"the log here ends at index 3\x1b", {"trio_token": api._token}
-    end = n2.operations.cluster_status.handle_end
+    end = n2.operations.cluster_status.handle_exit_report
     trio.from_thread.run(end, n1.node.id, reason, **loop)
     assert invoke(["status"]) == 0
     told = r"! n1: does not answer: it has ended: the log here ends at index 3\x1b"
@@ -165,7 +168,7 @@ def test_status_watch_exits_on_ctrl_c(capsys: Captured) -> None:
 def test_authentication_failure_is_raised_instead_of_reporting_the_cluster_down() -> None:
     """Watching longer would not change it."""
     with RunningApi(token="secret") as api, pytest.raises(AdminApiError, match="bearer token"):
-        _show_or_complain(api.url, None, verbose=False)
+        _print_status_or_error(api.url, None, verbose=False)
 
 
 @pytest.mark.parametrize(
@@ -176,7 +179,7 @@ def test_durations_use_the_largest_unit_that_fits_at_least_twice(
     seconds: float | None, text: str | None
 ) -> None:
     """In the largest unit of which there are two."""
-    assert duration(seconds) == text
+    assert format_duration_rounded_down(seconds) == text
 
 
 def test_status_shows_how_far_back_each_channels_log_reaches() -> None:
@@ -188,6 +191,6 @@ def test_status_shows_how_far_back_each_channels_log_reaches() -> None:
         {"name": "empty", "first_time": None},
         {"name": "old"},
     ]
-    whole, part = reach_lines({"channels": channels}, 4 * 3600)
+    whole, part = format_log_retention_lines({"channels": channels}, 4 * 3600)
     assert whole.startswith("The log reaches back 3 h, to the start of binlog.000003 at 1970")
     assert part.startswith("The log of channel east reaches back less than 3 h")

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.verdict import Verdict, verdict_of
+from kingbus.health.verdict import Verdict, derive_cluster_verdict
 
 RUNNING = {"status": "running", "mysql_addr": "h:1"}
 NO_SOURCE = {"status": "stopped", "mysql_addr": ""}
@@ -23,7 +23,7 @@ def verdict_on(cluster: list[dict[str, Any]], source: Any, named: Any = None) ->
         "failed": {},
         "named_sources": named or {},
     }
-    return verdict_of(report["cluster"], find_problems(report, 0.0))
+    return derive_cluster_verdict(report["cluster"], find_problems(report, 0.0))
 
 
 def members(*up: bool, leader: int = 0, learners: int = 0) -> list[dict[str, Any]]:

@@ -6,7 +6,11 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions, pattern_for
+from kingbus.inputs.table_patterns import (
+    TablePatterns,
+    exact_table_pattern,
+    has_wildcards_or_exclusions,
+)
 
 
 def test_table_names_in_patterns_are_matched_literally() -> None:
@@ -94,14 +98,17 @@ def test_an_exclusion_in_the_wrong_letter_case_still_hides_its_tables() -> None:
     for name in ("shop", "secrets"), ("shop", "_secrets_gho"), ("hr", "pay"):
         assert not patterns.matches(*name)
         assert "differs in case" in patterns.case_error(*name)
-    assert not patterns.has_any_of("hr")
+    assert not patterns.may_match_in_database("hr")
     assert TablePatterns.parse("shop.*,!shop.`Secret`*").matches("shop", "secrets")
     assert "differs in case" in TablePatterns.parse("shop.Order*").case_error("shop", "orders")
 
 
 def test_database_matches_the_patterns_unless_all_its_matching_tables_are_excluded() -> None:
     patterns = TablePatterns.parse("t*.order_*,!t1.*,!t2.o*,!t3.order_1*,!x.y")
-    assert [db for db in ("t", "t1", "t2", "t3", "x") if patterns.has_any_of(db)] == ["t", "t3"]
+    assert [db for db in ("t", "t1", "t2", "t3", "x") if patterns.may_match_in_database(db)] == [
+        "t",
+        "t3",
+    ]
 
 
 def test_a_pattern_that_matches_only_excluded_tables_is_unmatched() -> None:
@@ -146,10 +153,14 @@ def test_a_list_means_what_regular_expressions_say(
 
     signs = {excludes for excludes, dbs, tables in items if fits(dbs, db) and fits(tables, table)}
     patterns = TablePatterns.parse(",".join(map(written, items)), ignore_case)
-    assert patterns.matches(db, table) == bool(patterns.pattern_of(db, table)) == (signs == {False})
-    assert patterns.has_any_of(db) or signs != {False}
+    assert (
+        patterns.matches(db, table)
+        == bool(patterns.most_specific_pattern(db, table))
+        == (signs == {False})
+    )
+    assert patterns.may_match_in_database(db) or signs != {False}
     assert TablePatterns.parse(str(patterns), ignore_case) == patterns
-    wider = patterns.widened([pattern_for(db, table)])
+    wider = patterns.patterns_extended_by([exact_table_pattern(db, table)])
     assert TablePatterns.of(wider, ignore_case).matches(db, table)
 
 

@@ -12,7 +12,7 @@ from kingbus.membership.errors import MemberNameError, PeerUrlError
 from kingbus.membership.member import (
     Member,
     PeerAddress,
-    check_name,
+    check_member_name,
     derive_cluster_id,
     derive_member_id,
     normalize_url,
@@ -77,7 +77,7 @@ def test_an_address_reads_back_as_it_is_written(host, port, scheme):
 def test_member_names_with_separators_spaces_or_control_characters_are_rejected(name):
     """Names with separators, blanks or control characters are refused."""
     with pytest.raises(MemberNameError):
-        check_name(name)
+        check_member_name(name)
 
 
 def test_the_id_of_an_initial_member_follows_from_name_and_urls():

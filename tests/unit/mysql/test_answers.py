@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.mysql.answers import AnswerReader, Marker, result_of
+from kingbus.mysql.answers import AnswerReader, SentinelQuery, result_of
 from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.result_charsets import UTF8, WIDE, Charset
 from kingbus.mysql.resultset import Column, ResultSet
@@ -23,7 +23,7 @@ def test_a_marker_result_set_is_split_from_earlier_replies_at_any_block_size(
         stream = before + sent(own, charset)
         for size in range(1, len(stream) + 1):
             blocks = (stream[at : at + size] for at in range(0, len(stream), size))
-            marker, reader, copied = Marker(name), AnswerReader(), b""
+            marker, reader, copied = SentinelQuery(name), AnswerReader(), b""
             while not marker.answer:
                 copied += marker.earlier(next(blocks))
             assert copied == before

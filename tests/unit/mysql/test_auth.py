@@ -19,9 +19,11 @@ def test_native_passwords(password: bytes, other: bytes, salt: bytes) -> None:
     scramble = native_scramble(password, salt)
     digest = auth.native_digest(password)
 
-    assert auth.check_native(scramble, salt, digest)
-    assert auth.check_native(native_scramble(other, salt), salt, digest) == (other == password)
-    assert not auth.check_native(scramble[:-1], salt, digest)
+    assert auth.check_native_scramble(scramble, salt, digest)
+    assert auth.check_native_scramble(native_scramble(other, salt), salt, digest) == (
+        other == password
+    )
+    assert not auth.check_native_scramble(scramble[:-1], salt, digest)
 
 
 @given(passwords, passwords, salts)
@@ -30,14 +32,16 @@ def test_sha2_fast_path(password: bytes, other: bytes, salt: bytes) -> None:
     scramble = sha2_scramble(password, salt)
     digest = auth.sha2_fast_digest(password)
 
-    assert auth.check_sha2_fast(scramble, salt, digest)
-    assert auth.check_sha2_fast(sha2_scramble(other, salt), salt, digest) == (other == password)
-    assert not auth.check_sha2_fast(b"", salt, digest)
+    assert auth.check_sha2_fast_scramble(scramble, salt, digest)
+    assert auth.check_sha2_fast_scramble(sha2_scramble(other, salt), salt, digest) == (
+        other == password
+    )
+    assert not auth.check_sha2_fast_scramble(b"", salt, digest)
 
 
 def test_an_empty_password_never_authenticates() -> None:
     """Clients send nothing for it."""
-    assert not auth.check_native(b"", SALT, auth.native_digest(b""))
+    assert not auth.check_native_scramble(b"", SALT, auth.native_digest(b""))
 
 
 @settings(max_examples=20)
@@ -58,7 +62,7 @@ def test_garbage_is_no_password(ciphertext: bytes) -> None:
 @pytest.mark.parametrize("payload", [b"", b"\0", b"abc", b"abc\0d", b"x" * 257 + b"\0"])
 def test_cleartext_password_must_be_a_single_nul_terminated_string(payload: bytes) -> None:
     """Empty, unterminated, trailing and overlong packets are no password."""
-    assert auth.cleartext_password(payload) is None
+    assert auth.parse_cleartext_password(payload) is None
 
 
 def test_password_verifier_round_trips_and_accepts_only_its_own_password() -> None:

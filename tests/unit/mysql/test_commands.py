@@ -22,7 +22,7 @@ from kingbus.mysql.commands import (
     decode_command,
     encode_dump,
     encode_dump_gtid,
-    encode_register,
+    encode_register_replica,
 )
 from kingbus.mysql.constants import Capability, DumpFlag
 from kingbus.mysql.errors import MalformedPacketError, ProtocolError
@@ -41,7 +41,7 @@ def test_com_register_slave_is_decoded_without_keeping_the_password() -> None:
     command = decode(REGISTER)
 
     assert command == RegisterReplica(server_id=71, host="rep-host", port=33071, source_id=0)
-    assert encode_register(command) == REGISTER
+    assert encode_register_replica(command) == REGISTER
 
 
 def test_a_captured_com_binlog_dump_decodes_and_encodes_identically() -> None:

@@ -8,18 +8,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.compression import (
-    FRAME_BYTES,
     HEADER_SIZE,
+    UNCOMPRESSED_FRAME_BYTES,
     ZSTD_LEVEL_MAX,
     Algorithm,
     Codec,
     FrameReader,
     ZlibCodec,
     ZstdCodec,
-    algorithm_of,
     codec,
     encode_frame,
-    pieces,
+    negotiated_algorithm,
+    split_into_frames,
 )
 from kingbus.mysql.constants import Capability
 from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
@@ -67,10 +67,14 @@ def test_compressed_frames_match_the_mysql_wire_format() -> None:
 def test_large_buffers_become_frames_of_a_bounded_size() -> None:
     """Nothing is lost at the cuts."""
     data = bytes(range(256)) * 3000
-    parts = list(pieces(data))
+    parts = list(split_into_frames(data))
 
     assert b"".join(parts) == data
-    assert [len(part) for part in parts] == [FRAME_BYTES, FRAME_BYTES, len(data) - 2 * FRAME_BYTES]
+    assert [len(part) for part in parts] == [
+        UNCOMPRESSED_FRAME_BYTES,
+        UNCOMPRESSED_FRAME_BYTES,
+        len(data) - 2 * UNCOMPRESSED_FRAME_BYTES,
+    ]
 
 
 @pytest.mark.parametrize("each", CODECS)
@@ -118,7 +122,7 @@ def test_compression_algorithm_is_chosen_from_the_capability_flags(
     flags: Capability, algorithm: Algorithm | None
 ) -> None:
     """As libmysqlclient has it: zlib where both would do."""
-    assert algorithm_of(FLAGS | flags) is algorithm
+    assert negotiated_algorithm(FLAGS | flags) is algorithm
 
 
 @pytest.mark.parametrize(("level", "taken"), [(0, 1), (1, 1), (3, 3), (22, ZSTD_LEVEL_MAX)])

@@ -2,14 +2,14 @@
 
 import pytest
 
-from kingbus.mysql.errors import purged_required
+from kingbus.mysql.errors import required_gtids_purged_error
 
 A, B = "00000000-0000-004d-8000-000000000000", "9f63572d-e5fb-11f1-bcbe-02fc00000001"
 
 
 def test_error_1236_prints_each_uuid_of_a_gtid_set_on_its_own_line() -> None:
     """What a replica lacks, and what it has."""
-    message = purged_required(f"{A}:1-9,{B}:1-2", f"{B}:3-5").message
+    message = required_gtids_purged_error(f"{A}:1-9,{B}:1-2", f"{B}:3-5").message
     assert message.endswith(
         f"The GTID set sent by the replica is '{A}:1-9,\n{B}:1-2', "
         f"and the missing transactions are '{B}:3-5'"
@@ -22,7 +22,7 @@ def test_error_1236_omits_gtid_sets_that_exceed_the_message_limit(
 ) -> None:
     """They were told up to 178 characters beside a missing set of 40; the rest stays."""
     had = f"{A}:".ljust(length, "1")
-    message = purged_required(had, f"{B}:1-5").message
+    message = required_gtids_purged_error(had, f"{B}:1-5").message
     assert (had in message) == is_told
     assert message.endswith("GTID_SUBTRACT") != is_told
     assert len(message) <= 512

@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.mysql import memory
 from kingbus.mysql.errors import MemoryExceededError
-from kingbus.mysql.memory import ClientMemory, Share, text_size
+from kingbus.mysql.memory import ClientMemory, Share, text_memory_size
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import ServerConnection
 from tests.support.mysql.logins import logged_in
@@ -32,8 +32,8 @@ def test_a_client_over_the_memory_budget_is_refused() -> None:
 
 def test_text_size_accounts_for_wide_unicode_characters() -> None:
     """One letter of four bytes makes all of them so."""
-    assert text_size("a" * 1000) == 1000
-    assert text_size("a" * 1000 + "😀") > 4000
+    assert text_memory_size("a" * 1000) == 1000
+    assert text_memory_size("a" * 1000 + "😀") > 4000
 
 
 def half_sent(conn: ServerConnection, size: int) -> None:
@@ -46,11 +46,11 @@ def test_partial_packets_and_unsent_replies_count_against_the_memory_budget(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A packet until it is whole, an answer until the client is heard again."""
-    before = memory.SHARED.held
-    monkeypatch.setattr(memory.SHARED, "_all_max", before + 300_000)
+    before = memory.SHARED_CLIENT_MEMORY.held
+    monkeypatch.setattr(memory.SHARED_CLIENT_MEMORY, "_all_max", before + 300_000)
     one, other, third = logged_in(), logged_in(), logged_in()
     half_sent(one, 200_000)
-    assert memory.SHARED.held >= before + 200_000
+    assert memory.SHARED_CLIENT_MEMORY.held >= before + 200_000
     with pytest.raises(MemoryExceededError) as caught:
         half_sent(other, 200_000)
     assert other.send_error(caught.value)[3] == 1
@@ -63,6 +63,6 @@ def test_partial_packets_and_unsent_replies_count_against_the_memory_budget(
     one.receive_data(b"\0")
     one.next_event()
     third.send_result_set(large)
-    assert memory.SHARED.held >= before + 200_000
+    assert memory.SHARED_CLIENT_MEMORY.held >= before + 200_000
     third.next_event()
-    assert memory.SHARED.held < before + 1000
+    assert memory.SHARED_CLIENT_MEMORY.held < before + 1000

@@ -35,7 +35,7 @@ def test_packets_do_not_depend_on_how_bytes_arrive(payloads: list[bytes], cuts: 
         got.extend(packets_of(data[start:end], reader))
 
     assert payloads == [packet.payload for packet in got]
-    assert not reader.mid_payload
+    assert not reader.has_partial_packet
 
 
 @pytest.mark.parametrize(

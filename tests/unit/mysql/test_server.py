@@ -422,7 +422,7 @@ def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() 
     """From 1, over packets sent outside, into the error that ends it."""
     conn = dumping()
     assert conn.next_sequence == 1
-    conn.continue_at(256)
+    conn.skip_to_position(256)
     error = conn.send_error(MySQLError(1236, "HY000", "gone"))
 
     assert error[3] == 0
@@ -444,7 +444,7 @@ def test_client_packets_during_a_dump_are_discarded_unless_semi_sync_reads_them(
         conn.receive_data(packet(b"\xefone") + packet(b"\xeftwo"))
 
     assert deaf.next_event() is NEED_DATA
-    assert not deaf.mid_payload
+    assert not deaf.has_partial_packet
     assert listening.next_event() == DumpInput(payload=b"\xefone")
     assert listening.next_event() == DumpInput(payload=b"\xeftwo")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import parse_server_version
 
 
 @pytest.mark.parametrize(
@@ -17,10 +17,13 @@ from kingbus.mysql.versions import version_of
     ],
 )
 def test_server_version_string_is_parsed(text: str, numbers: tuple[int, ...], flavor: str) -> None:
-    assert (version_of(text).numbers, version_of(text).flavor) == (numbers, flavor)
+    assert (parse_server_version(text).numbers, parse_server_version(text).flavor) == (
+        numbers,
+        flavor,
+    )
 
 
 @pytest.mark.parametrize("text", ["", "11.8.3-MariaDB"])
 def test_mysql_version_comparisons_are_false_for_unknown_or_non_mysql_servers(text: str) -> None:
-    assert not version_of(text).is_mysql_from(8)
-    assert not version_of(text).is_mysql_before(99)
+    assert not parse_server_version(text).is_mysql_at_least(8)
+    assert not parse_server_version(text).is_mysql_before(99)

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MalformedPacketError
-from kingbus.mysql.wire import PayloadFieldReader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 
 @given(st.integers(0, 2**64 - 1))
 def test_length_encoded_integers_round_trip(value: int) -> None:
     """Every 64-bit integer is read back as written, with nothing left over."""
-    reader = PayloadFieldReader(Writer().lenenc_int(value).finish())
+    reader = PayloadFieldReader(PayloadWriter().lenenc_int(value).finish())
 
     assert value == reader.lenenc_int("value")
     assert reader.remaining == 0
@@ -24,18 +24,24 @@ def test_length_encoded_integers_round_trip(value: int) -> None:
 )
 def test_length_encoded_integers_take_the_shortest_form(value: int, size: int) -> None:
     """The width changes exactly where the protocol says."""
-    assert size == len(Writer().lenenc_int(value).finish())
+    assert size == len(PayloadWriter().lenenc_int(value).finish())
 
 
 @given(st.binary(max_size=300).filter(lambda data: b"\0" not in data), st.binary(max_size=300))
 def test_strings_round_trip(text: bytes, data: bytes) -> None:
     """NUL-terminated and length-encoded strings follow each other without loss."""
-    written = Writer().nul_bytes(text).lenenc_bytes(data).short_bytes(data[:255]).finish()
+    written = (
+        PayloadWriter()
+        .nul_terminated_bytes(text)
+        .lenenc_bytes(data)
+        .length_prefixed_bytes(data[:255])
+        .finish()
+    )
     reader = PayloadFieldReader(written)
 
-    assert text == reader.nul_bytes("text")
+    assert text == reader.nul_terminated_bytes("text")
     assert data == reader.lenenc_bytes("data")
-    assert data[:255] == reader.short_bytes("data")
+    assert data[:255] == reader.length_prefixed_bytes("data")
 
 
 @given(st.binary(max_size=40), st.integers(0, 5))
@@ -47,8 +53,8 @@ def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None
         lambda: reader.uint(4, "x"),
         lambda: reader.lenenc_int("x"),
         lambda: reader.lenenc_bytes("x"),
-        lambda: reader.nul_bytes("x"),
-        lambda: reader.short_bytes("x"),
+        lambda: reader.nul_terminated_bytes("x"),
+        lambda: reader.length_prefixed_bytes("x"),
     ]
     with contextlib.suppress(MalformedPacketError):
         reads[kind]()

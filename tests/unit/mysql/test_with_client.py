@@ -11,7 +11,7 @@ import trio
 
 from kingbus.mysql import auth
 from kingbus.mysql.commands import Ping, Query, Quit
-from kingbus.mysql.errors import access_denied, not_supported
+from kingbus.mysql.errors import access_denied, not_supported_error
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
     CheckPassword,
@@ -69,7 +69,7 @@ async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> 
                 elif sql.startswith("SET"):
                     data = conn.send_ok()
                 else:
-                    data = conn.send_error(not_supported(sql))
+                    data = conn.send_error(not_supported_error(sql))
             case Ping():
                 data = conn.send_ok()
             case Quit():

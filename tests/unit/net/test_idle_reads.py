@@ -6,7 +6,7 @@ import socket
 import pytest
 import trio
 
-from kingbus.net.idle_reads import READS_MAX, IdleClock, wait_readable
+from kingbus.net.idle_reads import CONSECUTIVE_READS_MAX, IdleClock, wait_readable
 
 
 class Wire:
@@ -54,9 +54,9 @@ def test_with_another_trio_clock_the_task_does_the_read_itself(wire):
 
 
 def test_idle_reads_on_a_busy_socket_yield_to_trio_after_a_limit(wire):
-    wire.far.send(bytes(3 * READS_MAX))
+    wire.far.send(bytes(3 * CONSECUTIVE_READS_MAX))
     assert run(lambda: wire.wait(lambda: True)) is True
-    assert len(wire.taken) == READS_MAX
+    assert len(wire.taken) == CONSECUTIVE_READS_MAX
 
 
 def test_idle_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):

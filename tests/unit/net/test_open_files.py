@@ -5,7 +5,12 @@ import resource
 
 import pytest
 
-from kingbus.net.open_files import RESERVED_FILES, PortLimits, add_open_files_hint, raise_limit
+from kingbus.net.open_files import (
+    RESERVED_FILES,
+    PortLimits,
+    add_open_files_hint,
+    raise_open_files_limit,
+)
 from kingbus.storage.errors import FatalStorageError
 
 
@@ -33,7 +38,9 @@ def test_open_file_limit_is_raised_to_the_allowed_maximum() -> None:
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1] // 2, before[1]))
     try:
-        assert raise_limit() == before[1] == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        assert (
+            raise_open_files_limit() == before[1] == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        )
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)
 

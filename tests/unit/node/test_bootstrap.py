@@ -13,13 +13,13 @@ from kingbus.node.bootstrap import (
     Join,
     Restart,
     Start,
-    check_not_stale,
+    check_log_not_stale,
     decide,
     is_marked_removed,
     mark_removed,
     prepare,
 )
-from kingbus.node.discovery import ClusterAnswer, ask_cluster, register_calls
+from kingbus.node.discovery import ClusterAnswer, ask_cluster, register_discovery_calls
 from kingbus.node.errors import (
     BootstrapError,
     MemberRemovedError,
@@ -483,7 +483,7 @@ async def test_a_running_member_reports_its_cluster_leader_and_bootstrapped_memb
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
         for process in cluster.running():
-            register_calls(process.transport, process.node, took_part=lambda _: False)
+            register_discovery_calls(process.transport, process.node, took_part=lambda _: False)
         await eventually(lambda: len(cluster.members["b"].node.cluster) == 2)
         answer = await ask_cluster(cluster.url("b"))
 
@@ -545,12 +545,12 @@ async def test_stale_data_directory_is_detected_from_the_leaders_acknowledged_in
 
     if stale:
         with pytest.raises(StaleDirectoryError, match="has acknowledged index 11 in term 5"):
-            await check_not_stale(found, HardState(term, 0, 0), last, ask=ask)
+            await check_log_not_stale(found, HardState(term, 0, 0), last, ask=ask)
     else:
-        await check_not_stale(found, HardState(term, 0, 0), last, ask=ask)
+        await check_log_not_stale(found, HardState(term, 0, 0), last, ask=ask)
     other = answers(h2=replace(answer, cluster=replace(CLUSTER, cluster_id=9)))
-    await check_not_stale(found, HardState(1, 0, 0), 1, ask=other)
-    await check_not_stale(found, HardState(1, 0, 0), 1, ask=answers())
+    await check_log_not_stale(found, HardState(1, 0, 0), 1, ask=other)
+    await check_log_not_stale(found, HardState(1, 0, 0), 1, ask=answers())
 
 
 @pytest.mark.parametrize("is_new", [True, False])

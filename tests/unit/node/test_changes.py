@@ -13,7 +13,7 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member
 from kingbus.node.changes import NO_OP_CHANGE, to_conf_change, to_member_change
-from kingbus.node.core import conf_state_of, core_config
+from kingbus.node.core import build_raft_config, to_raft_conf_state
 from kingbus.node.errors import ProposalLostError
 from kingbus.node.leadership import Leadership
 from kingbus.node.proposals import Proposals
@@ -140,9 +140,9 @@ def test_the_core_and_the_membership_agree(history):
                 continue
         except MembershipError:
             continue
-        assert raw.apply_conf_change(change, index=index) == conf_state_of(cluster)
+        assert raw.apply_conf_change(change, index=index) == to_raft_conf_state(cluster)
         again = RawNode(
-            core_config(
+            build_raft_config(
                 member_id=1,
                 log=MemoryStorage(),
                 hard_state=HardState(),

@@ -25,7 +25,7 @@ from kingbus.node.errors import (
     TransferError,
 )
 from kingbus.node.fitness import Fitness
-from kingbus.node.peers import LACKING_BYTES_MAX
+from kingbus.node.peers import PEER_LAG_BYTES_MAX
 from kingbus.node.raft_driver import NodeSettings, Removed
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import HardState
@@ -596,7 +596,7 @@ async def test_a_membership_change_is_validated_after_the_previous_change_is_app
     """The member that is being removed has ended, but will not be needed for a majority."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
-        await eventually(lambda: node.peers.can_judge and len(node.peers.active()) == 3)
+        await eventually(lambda: node.peers.can_judge_liveness and len(node.peers.active()) == 3)
         await cluster.members["c"].stop()
         await eventually(lambda: len(node.peers.active()) == 2)
         release = threading.Event()
@@ -644,7 +644,7 @@ async def test_a_membership_change_right_after_an_election_waits_to_learn_who_is
             node = cluster.members[name].node
             with trio.fail_after(20):
                 await node.leadership.wait_ready()
-            assert not node.peers.can_judge
+            assert not node.peers.can_judge_liveness
             return node
 
         await (await next_leader("b")).membership.promote(learner.id)
@@ -692,7 +692,7 @@ async def test_leadership_is_not_transferred_to_a_member_that_is_down():
         await eventually(lambda: len(leader.node.peers.active()) == 3)
         await cluster.members["c"].stop()
         await eventually(lambda: len(leader.node.peers.active()) == 2)
-        await eventually(lambda: leader.node.peers.can_judge)
+        await eventually(lambda: leader.node.peers.can_judge_liveness)
         with pytest.raises(TransferError, match="c is not up"):
             await leader.node.handover.transfer(cluster.ids["c"])
         assert not leader.node._raw.lead_transferee
@@ -724,7 +724,7 @@ async def test_stopped_member_is_reported_as_down():
     """However recently it was heard: without b, the cluster would have no majority."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node, gone = (await cluster.elect("a")).node, cluster.ids["c"]
-        await eventually(lambda: node.peers.can_judge and len(node.peers.active()) == 3)
+        await eventually(lambda: node.peers.can_judge_liveness and len(node.peers.active()) == 3)
         await cluster.members["c"].stop()
         await eventually(lambda: node.peers.has_ended(gone))
         node.peers.heard(gone, trio.current_time())
@@ -742,7 +742,7 @@ async def test_removal_from_a_two_voter_cluster_is_refused_while_a_voter_is_down
     """Both have to agree to it: refused at once, where a proposal would hang for good."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
-        await eventually(lambda: leader.node.peers.can_judge)
+        await eventually(lambda: leader.node.peers.can_judge_liveness)
         leader.node.peers._heard.clear()
         with pytest.raises(UnhealthyClusterError, match="2 of the 2 voters now"):
             await leader.node.membership.remove(cluster.ids["b"])
@@ -790,7 +790,7 @@ async def test_leader_removal_is_refused_if_no_follower_can_take_over():
     """With nobody to take over, the removal of the leader is refused and it goes on leading."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
-        await eventually(lambda: leader.node.peers.can_judge)
+        await eventually(lambda: leader.node.peers.can_judge_liveness)
         leader.node.peers._heard.clear()
         with pytest.raises(UnhealthyClusterError):
             await leader.node.membership.remove(cluster.ids["a"])
@@ -847,7 +847,7 @@ async def test_responsive_voter_that_lacks_entries_is_marked_as_lagging(by):
         )
         await propose(leader, b"lacked")
         if by == "bytes":
-            node.peers.applied(node.applied, 2 * LACKING_BYTES_MAX)
+            node.peers.applied(node.applied, 2 * PEER_LAG_BYTES_MAX)
             assert node.peers.lags(late)
             assert not node.peers.lags(cluster.ids["b"])
             return

@@ -11,10 +11,10 @@ def declines(gate: CopyGate) -> bool:
 def test_appends_are_declined_only_while_the_log_is_far_behind_and_copying_is_enabled() -> None:
     gate = CopyGate(lambda: 50)
     gate.entries_min = 100
-    assert gate.admits(Message(MessageType.APP, commit=149)) and not declines(gate)
-    assert not gate.admits(Message(MessageType.APP, commit=150)) and declines(gate)
+    assert gate.admits_message(Message(MessageType.APP, commit=149)) and not declines(gate)
+    assert not gate.admits_message(Message(MessageType.APP, commit=150)) and declines(gate)
     gate.entries_min = 0
-    assert not declines(gate) and gate.admits(Message(MessageType.APP, commit=150))
+    assert not declines(gate) and gate.admits_message(Message(MessageType.APP, commit=150))
     assert not gate.is_engaged
 
 
@@ -22,8 +22,8 @@ def test_a_member_copying_its_index_acknowledges_and_votes_but_does_not_campaign
     gate = CopyGate(lambda: 5000)
     gate.entries_min = 100
     with gate.copying():
-        assert gate.admits(Message(MessageType.APP, commit=5000)) and not declines(gate)
-        assert gate.admits(Message(MessageType.VOTE))
-        assert not gate.admits(Message(MessageType.TIMEOUT_NOW))
+        assert gate.admits_message(Message(MessageType.APP, commit=5000)) and not declines(gate)
+        assert gate.admits_message(Message(MessageType.VOTE))
+        assert not gate.admits_message(Message(MessageType.TIMEOUT_NOW))
         assert not gate.outgoing([Message(MessageType.PRE_VOTE)])
     assert gate.outgoing([Message(MessageType.PRE_VOTE)])

@@ -7,7 +7,12 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.dial_back import answer_dial_back, check_successor, dial_back, token_of
+from kingbus.node.dial_back import (
+    answer_dial_back,
+    check_replacement_address,
+    dial_back,
+    dial_back_token,
+)
 from kingbus.node.errors import DialBackError
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import dial, open_listener
@@ -68,12 +73,12 @@ async def test_joiner_answers_only_the_dial_back_request(nursery):
 
 async def test_replacement_node_must_prove_its_secret_at_the_members_peer_url(nursery):
     """What its port shows to anybody is not enough. A member with a new name is not dialled."""
-    token = token_of(b"secret")
+    token = dial_back_token(b"secret")
     member = Member(id=4, name="n4", peer_urls=(await joiner(nursery, token=token),), learner=True)
     added = Cluster(cluster_id=7, members=(member,))
     replaced = replace(added, removed_names=frozenset({"n4"}))
-    await check_successor(lambda: added, dial, 4, b"")
-    await check_successor(lambda: replaced, dial, 4, b"secret")
+    await check_replacement_address(lambda: added, dial, 4, b"")
+    await check_replacement_address(lambda: replaced, dial, 4, b"secret")
     for wrong in (b"", b"other", token.encode(), bytes.fromhex(token)):
         with pytest.raises(CallRefusedError, match="is not reached at"):
-            await check_successor(lambda: replaced, dial, 4, wrong)
+            await check_replacement_address(lambda: replaced, dial, 4, wrong)

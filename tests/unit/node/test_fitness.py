@@ -5,7 +5,7 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from kingbus.node.fitness import Access, Fitness, rank, successors
+from kingbus.node.fitness import Access, Fitness, find_fitter_voters, successor_sort_key
 
 NONE, GREETING, LOGIN, SESSION = Access
 
@@ -30,7 +30,7 @@ def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
     ],
 )
 def test_leader_transfers_leadership_to_a_healthier_voter_and_gives_the_reason(leader, other, why):
-    assert why in successors(leader, {2: other})[2]
+    assert why in find_fitter_voters(leader, {2: other})[2]
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_leader_transfers_leadership_to_a_healthier_voter_and_gives_the_reason(l
     ],
 )
 def test_leader_keeps_leadership_if_no_other_voter_is_healthier(leader, other):
-    assert not successors(leader, {2: other})
+    assert not find_fitter_voters(leader, {2: other})
 
 
 def test_health_based_leadership_transfers_never_form_a_cycle():
@@ -58,12 +58,12 @@ def test_health_based_leadership_transfers_never_form_a_cycle():
         number: voter(shop, logs, is_full=is_full, delay=delay, waiting=delay)
         for number, (shop, logs, is_full, delay) in enumerate(kinds)
     }
-    moves = {number: successors(each, voters) for number, each in voters.items()}
+    moves = {number: find_fitter_voters(each, voters) for number, each in voters.items()}
     assert len(list(TopologicalSorter(moves).static_order())) == len(voters)
 
 
 def test_successor_ranking_prefers_the_fully_healthy_voter():
     best_first = [voter(), voter(LOGIN), voter(delay=0.2), voter(logs=NONE), voter(NONE)]
     others = dict(enumerate([*best_first, voter(is_full=True)]))
-    ranks = [rank(each, voter(), others) for each in others.values()]
+    ranks = [successor_sort_key(each, voter(), others) for each in others.values()]
     assert ranks == sorted(set(ranks))

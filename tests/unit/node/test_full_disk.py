@@ -36,7 +36,7 @@ class Room:
         self.errors = []
         self.again = trio.Event()
 
-    async def for_log(self, error):
+    async def wait_for_log_space(self, error):
         self.errors.append(str(error))
         await self.again.wait()
         self.again = trio.Event()
@@ -118,7 +118,7 @@ async def test_free_space_is_rechecked_on_request(autojump_clock):
         nursery.start_soon(append.run)
         await trio.sleep(10)
         assert len(noted) == 1
-        append.recheck_room()
+        append.recheck_disk_space()
         await trio.sleep(0.1)
         assert len(noted) == 2
         nursery.cancel_scope.cancel()

@@ -15,7 +15,7 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member
 from kingbus.node.changes import to_conf_change
-from kingbus.node.core import core_config, initial_hard_state
+from kingbus.node.core import build_raft_config, initial_hard_state
 from kingbus.node.errors import (
     LeaderRemovalError,
     NotLeaderError,
@@ -163,7 +163,7 @@ def test_rule_02_conf_change_at_or_below_the_membership_index_is_ignored():
     disk = Disk(entries=[Entry(1, index) for index in range(1, 11)])
     log = MemoryLog(disk)
     raw = RawNode(
-        core_config(
+        build_raft_config(
             member_id=1,
             log=log,
             hard_state=HardState(1, 0, 3),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.node.lag import BEHIND_SECONDS, EVIDENCE_SECONDS, Lag, LagEstimate
+from kingbus.node.lag import BEHIND_LAG_SECONDS, LEADER_SILENCE_SECONDS_MAX, Lag, LagEstimate
 
 
 def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
@@ -44,14 +44,14 @@ def test_a_members_lag_grows_while_its_reply_is_outstanding() -> None:
     evidence, now = after(0)
     evidence.told(now)
     assert evidence.lag(now + 2) == Lag(seconds=2)
-    late = evidence.lag(now + BEHIND_SECONDS + 1)
+    late = evidence.lag(now + BEHIND_LAG_SECONDS + 1)
     assert late.is_long
     assert not late.has_caught_up
 
 
 def test_a_member_that_was_disconnected_must_prove_again_that_it_has_caught_up() -> None:
     evidence, now = after(0)
-    now += EVIDENCE_SECONDS + 1
+    now += LEADER_SILENCE_SECONDS_MAX + 1
     assert evidence.lag(now) == Lag(has_caught_up=False)
     evidence.told(now)
     assert not evidence.lag(now).has_caught_up

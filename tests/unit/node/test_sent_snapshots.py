@@ -32,8 +32,8 @@ def test_snapshot_fails_if_the_receiver_reconnects_after_it_was_sent():
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 5.0)
     snapshots.add(3, 50, 5.0)
-    snapshots.reconnected(2, 4.0)
-    snapshots.reconnected(3, 6.0)
+    snapshots.record_reconnect(2, 4.0)
+    snapshots.record_reconnect(3, 6.0)
     assert (snapshots.take(7.0), snapshots.receivers) == ([(3, False)], [2])
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.node.fitness import HANGING_SECONDS, Fitness, successors
+from kingbus.node.fitness import HUNG_WRITE_SECONDS, Fitness, find_fitter_voters
 from kingbus.node.slow_disk import WriteDelay
 
 ELECTION = 10
@@ -21,9 +21,11 @@ def handovers(*, own, others, every=1, ticks=300):
     def gives_way(tick):
         leader.tick(appended=index(tick), written=index(tick - own))
         follower.tick(appended=index(tick), written=index(tick - others))
-        delay = leader.waiting if leader.waiting >= HANGING_SECONDS * ELECTION else leader.usual
-        other = Fitness(delay=follower.at_worst / ELECTION, waiting=follower.waiting / ELECTION)
-        return successors(Fitness(delay=delay / ELECTION), {2: other})
+        delay = leader.waiting if leader.waiting >= HUNG_WRITE_SECONDS * ELECTION else leader.usual
+        other = Fitness(
+            delay=follower.worst_case_delay / ELECTION, waiting=follower.waiting / ELECTION
+        )
+        return find_fitter_voters(Fitness(delay=delay / ELECTION), {2: other})
 
     return [tick for tick in range(ticks) if gives_way(tick)]
 
@@ -31,7 +33,7 @@ def handovers(*, own, others, every=1, ticks=300):
 @pytest.mark.parametrize("every", [1, 7, 1000])
 def test_a_leader_whose_disk_stalls_hands_over_leadership(every):
     """Also if there is only a single entry."""
-    assert ELECTION < handovers(own=1000, others=1, every=every)[0] <= HANGING_SECONDS * ELECTION
+    assert ELECTION < handovers(own=1000, others=1, every=every)[0] <= HUNG_WRITE_SECONDS * ELECTION
 
 
 @pytest.mark.parametrize("every", [1, 16])

@@ -9,7 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member
 from kingbus.node.changes import to_conf_change
-from kingbus.node.core import conf_state_of
+from kingbus.node.core import to_raft_conf_state
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.node.sent_snapshots import SNAPSHOT_SECONDS_MAX
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
@@ -172,7 +172,7 @@ def snapshot_at(index, *, term=1, cluster=CLUSTER, state=b"state"):
     return Snapshot(
         index,
         term,
-        conf_state_of(cluster),
+        to_raft_conf_state(cluster),
         pack_snapshot(cluster.to_record(), state),
         cluster.index,
     )

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from kingbus.node.steady import HELD_MAX, STEADY_BYTES_MAX, UNHURRIED
+from kingbus.node.steady import HELD_APPENDS_MAX, NO_READERS_MARK, STEADY_ENTRY_BYTES_MAX
 from kingbus.raft.types import Entry, Message, MessageType
 from kingbus.storage.errors import FatalStorageError, NoRoomError
-from kingbus.threads import SLOW_WRITES, WriterThread
+from kingbus.threads import CONSECUTIVE_SLOW_WRITES_MAX, WriterThread
 from kingbus.transport.codec import encode_message
 from tests.support.node.single_driver import TERM, Bench
 
@@ -36,7 +36,7 @@ class Writer:
         self.rest = lambda: write(*arguments)
         return not self.stalls and self.finish() is None
 
-    def when_ended(self, callback):
+    def call_when_write_ends(self, callback):
         self.end = callback
         if not self.is_held:
             trio.lowlevel.current_trio_token().run_sync_soon(callback)
@@ -98,7 +98,7 @@ async def test_a_follower_acknowledges_an_append_without_a_task_switch(nursery, 
 async def test_small_append_waits_for_a_preceding_large_append(nursery, mock_clock):
     """The large one goes to a thread, and what follows waits for it."""
     bench = await follower(nursery, Writer())
-    large = Entry(1, 2, data=bytes(STEADY_BYTES_MAX + 1))
+    large = Entry(1, 2, data=bytes(STEADY_ENTRY_BYTES_MAX + 1))
     bench.runner.close()
     bench.append(large)
     await wait_all_tasks_blocked()
@@ -202,7 +202,7 @@ async def test_commit_notifies_the_proposer_then_followers_then_local_readers(nu
     seen = []
     bench.node.propose_steady(b"x", lambda _: seen.append((appends(bench), bench.machine.served)))
     assert (appends(bench), bench.disk.entries[-1].data) == ([(2, 1, 1), (3, 1, 1)], b"x")
-    answer(bench, 2, 2, context=UNHURRIED)
+    answer(bench, 2, 2, context=NO_READERS_MARK)
     assert (seen, appends(bench), bench.machine.served) == ([([], 0)], [(3, 0, 2)], 2)
     mock_clock.jump(0.1)
     await wait_all_tasks_blocked()
@@ -216,7 +216,7 @@ async def test_follower_reports_in_each_ack_whether_it_has_readers(nursery, mock
     bench.append(FIRST)
     bench.machine.is_read = True
     bench.append(SECOND)
-    assert [each.context for each in bench.transport.sent] == [UNHURRIED, b""]
+    assert [each.context for each in bench.transport.sent] == [NO_READERS_MARK, b""]
 
 
 async def test_fast_path_stays_in_use_while_one_member_is_down(nursery, mock_clock):
@@ -306,7 +306,7 @@ async def test_follower_returns_to_the_fast_path_without_a_pause(nursery, mock_c
     writer = Writer()
     bench = await follower(nursery, writer)
     bench.runner.close()
-    bench.append(Entry(1, 2, data=bytes(STEADY_BYTES_MAX + 1)))
+    bench.append(Entry(1, 2, data=bytes(STEADY_ENTRY_BYTES_MAX + 1)))
     await wait_all_tasks_blocked()
     bench.append(SECOND)
     bench.runner.opened.set()
@@ -334,7 +334,7 @@ async def test_messages_queued_behind_a_stalled_write_are_limited(nursery, mock_
     bench.runner.close()
     bench.append(FIRST)
     bench.append(SECOND)
-    for _ in range(HELD_MAX):
+    for _ in range(HELD_APPENDS_MAX):
         bench.hear(MessageType.APP, index=3, log_term=1, commit=3)
     await wait_all_tasks_blocked()
     bench.runner.opened.set()
@@ -430,7 +430,7 @@ def test_both_paths_reach_the_same_state_log_and_frames(steps, leads):
 def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
     """Not until the write has ended, and not at all after a few such writes."""
     writer = WriterThread()
-    for _ in range(SLOW_WRITES):
+    for _ in range(CONSECUTIVE_SLOW_WRITES_MAX):
         disk = threading.Event()
         assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)
         disk.set()
@@ -447,7 +447,7 @@ async def test_writer_thread_notifies_the_event_loop_when_a_slow_write_finishes(
     if has_ended:
         disk.set()
         writer.finish()
-    writer.when_ended(heard.set)
+    writer.call_when_write_ends(heard.set)
     disk.set()
     with trio.fail_after(10):
         await heard.wait()

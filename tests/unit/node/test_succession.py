@@ -17,7 +17,7 @@ def turns(member_id, voters):
     succession = Succession(member_id)
     succession.begin(voters=voters, leader_id=LEADER, term=1, now=10.0)
     found = []
-    while (at := succession.next_turn) < float("inf"):
+    while (at := succession.next_campaign_time) < float("inf"):
         assert not succession.is_due(leader_id=0, term=1, now=at - 0.001)
         assert succession.is_due(leader_id=0, term=1, now=at)
         found.append(at)
@@ -39,7 +39,7 @@ def test_scheduled_early_election_is_cancelled_by_a_new_leader_or_a_vote(now):
     succession = Succession(1)
     succession.begin(voters=(1, 2, 3), leader_id=LEADER, term=1, now=0.0)
     assert not succession.is_due(**now, now=100.0)
-    assert succession.next_turn == float("inf")
+    assert succession.next_campaign_time == float("inf")
 
 
 @pytest.mark.parametrize("is_down", [True, False])

@@ -11,8 +11,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.recovery.evidence import cascaded_tables
 from kingbus.procedures.recovery.warnings import indirect_write_warnings
 from kingbus.recovery import dependence
-from kingbus.recovery.dependents import Dependents, find_chain, find_dependents
-from kingbus.search.ends import find_end
+from kingbus.recovery.dependents import Dependents, find_dependents, find_transitive_dependents
+from kingbus.search.ends import find_recovery_end
 from kingbus.statements.statement import Table
 from tests.support.changes import KINDS, TABLE_MAP, begin, query, run, table_map
 from tests.support.relay_logs import QUERY, UUID_A, XID, BinlogFile, gtids
@@ -68,9 +68,11 @@ def found_in(
         node.hold(file, size=size)
 
     async def main() -> Dependents:
-        last = await find_end(node.relay, after=gtids(f"a:{end or len(log)}"))
+        last = await find_recovery_end(node.relay, after=gtids(f"a:{end or len(log)}"))
         if chained:
-            return Dependents(dependent=await find_chain(node.relay, gtids(f"a:{left_out}"), last))
+            return Dependents(
+                dependent=await find_transitive_dependents(node.relay, gtids(f"a:{left_out}"), last)
+            )
         return await find_dependents(node.relay, gtids(f"a:{left_out}"), last, listed_max=listed)
 
     return trio.run(main)

@@ -4,10 +4,10 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.recovery.plan import Plan, PlanError, one_transaction, plan_recovery, text_of
+from kingbus.recovery.plan import Plan, PlanError, format_gtid_set, parse_single_gtid, plan_recovery
 from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.log_end import LogEnd
-from kingbus.search.ends import find_end
+from kingbus.search.ends import find_recovery_end
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode
@@ -37,7 +37,7 @@ def node() -> RelayNode:
 
 
 async def planned(node: RelayNode, backup: str, after: str, without: str = "") -> Plan:
-    end = await find_end(node.relay, after=gtids(after))
+    end = await find_recovery_end(node.relay, after=gtids(after))
     return plan_recovery(node.relay.state, gtids(backup), end, left_out=gtids(without))
 
 
@@ -66,7 +66,7 @@ async def test_purged_transactions_are_missing_unless_they_are_archived(node: Re
     node.log.first = node.relay.state.files[0].first_index
     plan = await planned(node, "a:1-6", "a:10")
     assert plan.missing == gtids("a:7-8")
-    end = await find_end(node.relay, after=gtids("a:10"))
+    end = await find_recovery_end(node.relay, after=gtids("a:10"))
     whole = plan_recovery(archived.dumper.state, gtids("a:1-6"), end)
     assert not whole.missing
     assert [part.archived for part in whole.parts] == [True, False]
@@ -90,7 +90,7 @@ async def test_a_plan_with_inconsistent_backup_end_or_skipped_gtids_is_refused(
 
 
 async def test_a_backup_of_another_flavor_is_refused(node: RelayNode) -> None:
-    end = await find_end(node.relay, after=gtids("a:10"))
+    end = await find_recovery_end(node.relay, after=gtids("a:10"))
     with pytest.raises(PlanError, match="is from MariaDB, but the log is from MySQL"):
         plan_recovery(node.relay.state, GtidSet.parse("0-1-5"), end)
 
@@ -149,14 +149,14 @@ class MariaState:
 
 def maria(backup: str, end: str, without: str = "") -> Plan:
     at = LogEnd(ordinal=1, file="binlog.000001", position=99, executed=GtidSet.parse(end))
-    left_out = one_transaction(without) if without else GtidSet()
+    left_out = parse_single_gtid(without) if without else GtidSet()
     return plan_recovery(MariaState(), GtidSet.parse(backup), at, left_out=left_out)
 
 
 def test_mariadb_backup_position_covers_all_earlier_transactions_of_its_domain() -> None:
     plan = maria("0-1-8", "0-1-10,0-2-11..15,5-1-2", "0-2-12")
     assert plan.transactions == 2 + 4 + 2
-    assert text_of(plan.end.executed) == "0-2-15,5-1-2"
+    assert format_gtid_set(plan.end.executed) == "0-2-15,5-1-2"
     assert not plan.missing
     assert str(maria("0-1-4", "0-1-10").missing) == "0-1-5..6"
     with pytest.raises(PlanError, match=r"taken after that end: it already contains 0-2-15$"):
@@ -166,7 +166,7 @@ def test_mariadb_backup_position_covers_all_earlier_transactions_of_its_domain()
 
 
 def test_a_gtid_range_is_refused_where_a_single_transaction_is_expected() -> None:
-    assert one_transaction("0-1-5").count() == 1
-    assert one_transaction(f"{str(gtids('a:1'))[:36]}:5").count() == 1
+    assert parse_single_gtid("0-1-5").count() == 1
+    assert parse_single_gtid(f"{str(gtids('a:1'))[:36]}:5").count() == 1
     with pytest.raises(MalformedGtidSetError, match="is not the GTID of one transaction"):
-        one_transaction(str(gtids("a:1-5")))
+        parse_single_gtid(str(gtids("a:1-5")))

@@ -8,7 +8,7 @@ import trio.testing
 
 from kingbus.pb.command_pb2 import Channel, Command, ServerConfig, User, UserChanges
 from kingbus.state.command import decode, encode
-from kingbus.state.configuration import CHANNELS_MAX, REMOVED_NAMES_MAX
+from kingbus.state.configuration import CHANNELS_MAX, REMOVED_CHANNEL_NAMES_MAX
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel, remove_channel
@@ -102,12 +102,12 @@ def test_removing_an_unknown_channel_changes_nothing(number: int) -> None:
 def test_removed_channels_do_not_count_towards_the_channel_limit() -> None:
     """The limit is for those that are there; names are remembered in limited number."""
     node = RelayNode()
-    for number in range(1, 3 * REMOVED_NAMES_MAX):
+    for number in range(1, 3 * REMOVED_CHANNEL_NAMES_MAX):
         add_channel(node, f"c{number}")
         remove_channel(node, f"c{number}")
     removed = node.relay.state.removed_channels
     assert removed is not None
-    assert len(removed.names) == REMOVED_NAMES_MAX
+    assert len(removed.names) == REMOVED_CHANNEL_NAMES_MAX
     for number in range(CHANNELS_MAX):
         add_channel(node, f"c{number}")
     assert len(node.machine.named) == CHANNELS_MAX

@@ -78,7 +78,7 @@ def mixed(actions: Actions, node: RelayNode) -> list[RelayNode]:
             case "mark":
                 cut(held, mark=True)
             case "cut at mark":
-                cut(held, first_index=held.relay.state.mark_index + 1)
+                cut(held, first_index=held.relay.state.cut_mark_log_index + 1)
             case "purge":
                 last = held.relay.state.files[-1].first_index
                 held.command(Command(purge=Purge(channel=held.channel, first_index=last)))
@@ -244,7 +244,7 @@ def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -
     assert state.files[0].ordinal == 3
     position = state.files[0].cut_position
     cut(quiet, mark=True)
-    assert state.mark_index == 0, "nothing is held"
+    assert state.cut_mark_log_index == 0, "nothing is held"
     cut(quiet)
     assert state.files[0].first_index == state.index + 1, "the log may begin later now"
     assert state.files[0].cut_position == position
@@ -255,7 +255,7 @@ async def test_open_binlog_purge_at_a_marked_position_keeps_later_events() -> No
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
     cut(quiet, mark=True, description=description(quiet))
-    marked = quiet.relay.state.mark_index
+    marked = quiet.relay.state.cut_mark_log_index
     assert marked == len(node.log.entries)
     assert quiet.relay.state.files[0].ordinal == 1, "nothing is dropped by a mark"
     more = binlog(2, range(3, 9))
@@ -265,7 +265,7 @@ async def test_open_binlog_purge_at_a_marked_position_keeps_later_events() -> No
     quiet.batch(more, packets[2:])
     cut(quiet, first_index=marked + 1)
     state = quiet.relay.state
-    assert (state.files[0].cut_position, state.mark_index) == (end, 0)
+    assert (state.files[0].cut_position, state.cut_mark_log_index) == (end, 0)
     assert len(await quiet.relay.read_rows(0, 9)) == 2
     behind = await quiet.dump(by_gtid("a:1-6"))
     assert behind.refusal is None
@@ -301,13 +301,13 @@ def test_purge_mark_survives_a_restart_and_is_cleared_with_its_binlog_file() -> 
     """Until then it is kept, also over a restart."""
     node, quiet = quiet_and_busy()
     cut(quiet, mark=True)
-    marked = quiet.relay.state.mark_index
+    marked = quiet.relay.state.cut_mark_log_index
     node.restart()
     again = ChannelNode(node, 1)
-    assert again.relay.state.mark_index == marked > 0
+    assert again.relay.state.cut_mark_log_index == marked > 0
     again.session()
     again.hold(binlog(3, range(6, 8)))
-    assert again.relay.state.mark_index == 0
+    assert again.relay.state.cut_mark_log_index == 0
     cut(again, first_index=marked + 1)
     assert [row.ordinal for row in again.relay.state.files] == [1, 2, 3]
 

@@ -7,7 +7,12 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FILE_MAGIC
 from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.relay.file_content import PastEndError, content_bytes, position_at, read_chunk
+from kingbus.relay.file_content import (
+    PastEndError,
+    count_stored_bytes,
+    offset_to_binlog_position,
+    read_chunk,
+)
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import PACKET_MAX, UUID_A, BinlogFile, packets_of
@@ -68,7 +73,7 @@ async def test_read_chunk_skips_batches_of_a_large_event_before_the_requested_of
     node = RelayNode()
     node.hold(file, size=1)
     reads = node.log.reads
-    end = content_bytes(node.relay.state.files[0])
+    end = count_stored_bytes(node.relay.state.files[0])
     await read_chunk(node.relay, file.name, end - 40, 10)
     # What the event begins in, what is wanted and what lies around it, of five times 16 MiB.
     assert node.log.reads - reads <= 4
@@ -91,9 +96,9 @@ async def test_a_partly_stored_file_is_read_as_contiguous_bytes() -> None:
         assert chunk is not None
         assert chunk.data == whole[start : start + 29]
     row = node.relay.state.files[0]
-    assert content_bytes(row) == len(whole)
-    assert position_at(row, packets[1].event.end) == packets[10].event.start
-    assert position_at(row, packets[1].event.end - 1) == packets[1].event.end - 1
+    assert count_stored_bytes(row) == len(whole)
+    assert offset_to_binlog_position(row, packets[1].event.end) == packets[10].event.start
+    assert offset_to_binlog_position(row, packets[1].event.end - 1) == packets[1].event.end - 1
 
 
 async def test_read_chunk_excludes_an_unfinished_transaction() -> None:

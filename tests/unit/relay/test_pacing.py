@@ -4,11 +4,11 @@ import pytest
 import trio
 
 from kingbus.relay.pacing import (
-    BACKGROUND_SPEED_MIN,
+    BACKGROUND_SPEED_RATIO_MIN,
     LOOP_SECONDS_PER_BYTE,
     PAUSE_TO_WORK_RATIO,
-    QUIET_SECONDS,
-    SPEED_MIN,
+    READER_SPEED_RATIO_MIN,
+    THROTTLE_RELEASE_SECONDS,
     Pacing,
 )
 
@@ -22,11 +22,11 @@ async def parts_read(pacing: Pacing, *, readers: int, growth: int) -> list[int]:
     async def read(number: int) -> None:
         pace = pacing.reader()
         while True:
-            await pace.give_way(PART)
+            await pace.yield_to_commits(PART)
             await trio.sleep(0.001)
             counts[number] += 1
 
-    with trio.move_on_after(QUIET_SECONDS):
+    with trio.move_on_after(THROTTLE_RELEASE_SECONDS):
         async with trio.open_nursery() as nursery:
             for number in range(readers):
                 nursery.start_soon(read, number)
@@ -64,7 +64,7 @@ async def test_log_readers_are_not_throttled_when_no_commit_waits(
     [
         (Pacing.rest, 0, 100),
         (Pacing.rest, 1, 100 / (1 + PAUSE_TO_WORK_RATIO)),
-        (Pacing.rest, 15, 15 * BACKGROUND_SPEED_MIN),
+        (Pacing.rest, 15, 15 * BACKGROUND_SPEED_RATIO_MIN),
         (Pacing.rest, 60, 100),
         (Pacing.follow, 0, 100),
         (Pacing.follow, 1, 10),
@@ -89,4 +89,4 @@ async def test_background_work_is_throttled_while_it_keeps_up_with_the_log(
 
 async def test_every_throttled_reader_still_reads_faster_than_the_log_grows(autojump_clock) -> None:
     counts = await parts_read(semi_sync(), readers=30, growth=100_000)
-    assert min(counts) * PART > 0.8 * SPEED_MIN * 100_000_000
+    assert min(counts) * PART > 0.8 * READER_SPEED_RATIO_MIN * 100_000_000

@@ -265,7 +265,7 @@ def test_apply_cost_of_a_binlogs_first_entry_grows_with_the_executed_gtid_set(
     node.session(start_set=executed)
     node.hold(binlog(8), size=4)
     batches = [entry for entry in node.log.entries if decode(entry.data)[0].HasField("event_batch")]
-    more = [node.machine.weigh(entry) - len(entry.data) for entry in batches]
+    more = [node.machine.estimate_apply_cost(entry) - len(entry.data) for entry in batches]
     assert [each > 0 for each in more] == [is_heavy, *[False] * (len(batches) - 1)]
     assert len(batches) > 1
 
@@ -280,7 +280,7 @@ async def test_every_waiting_reader_is_woken_when_the_visible_end_moves() -> Non
     async def wait(number: int) -> None:
         visible = VisibleEnd()
         while visible.position < file.end:
-            await node.relay.wait_beyond(visible)
+            await node.relay.wait_for_new_events(visible)
             assert node.relay.state.visible != visible
             visible = node.relay.state.visible
             seen[number] += 1
@@ -307,7 +307,7 @@ async def test_unfinished_transaction_does_not_wake_waiting_readers() -> None:
     woken = trio.Event()
 
     async def wait() -> None:
-        await node.relay.wait_beyond(node.relay.state.visible)
+        await node.relay.wait_for_new_events(node.relay.state.visible)
         woken.set()
 
     async with trio.open_nursery() as nursery:

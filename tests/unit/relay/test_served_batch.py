@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from kingbus.relay.served_batch import ServedBatch, renumbered
+from kingbus.relay.served_batch import ServedBatch, renumber_packets
 from kingbus.state.command import encode
 from tests.support.relay_logs import (
     UUID_A,
@@ -48,11 +48,11 @@ def test_batch_maps_packets_to_binlog_positions_and_back() -> None:
     for number, packet in enumerate(packets):
         if packet.is_first:
             assert batch.position_of(number) == packet.event.start
-            assert batch.packet_at(packet.event.start) == number
+            assert batch.find_packet_at_position(packet.event.start) == number
             assert batch.event_type(number) == packet.event.type
         else:
             assert batch.event_type(number) == -1
-    assert batch.packet_at(file.events[3].start + 1) is None
+    assert batch.find_packet_at_position(file.events[3].start + 1) is None
     assert batch.event(3) == file.events[3].data
 
 
@@ -68,7 +68,7 @@ def test_positions_are_right_in_a_batch_that_begins_or_ends_inside_an_event(cut:
         batch = served(file, part, cutter)
         for number, packet in enumerate(part):
             if packet.is_first:
-                assert batch.packet_at(packet.event.start) == number
+                assert batch.find_packet_at_position(packet.event.start) == number
             else:
                 with pytest.raises(AssertionError):
                     batch.position_of(number)
@@ -129,7 +129,7 @@ def test_renumbering_changes_sequence_numbers_only() -> None:
     batch = served(file, packets)
     before = bytes(batch.packets)
 
-    copy = renumbered(batch, 10, 390, 250)
+    copy = renumber_packets(batch, 10, 390, 250)
 
     wanted = b"".join(
         packet.data[:3] + bytes(((250 + at) & 255,)) + packet.data[4:]

@@ -7,7 +7,7 @@ from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import BatchRow, Members
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.served_rows import InstallingError, PurgedWhileReadingError, Row
+from kingbus.relay.served_rows import PurgedWhileReadingError, Row, SnapshotInstallingError
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot
@@ -29,7 +29,7 @@ async def test_a_snapshot_install_refuses_a_dump_before_its_first_event(autojump
     """It gets an error after which a replica tries again, and is served after the installation."""
     node = RelayNode()
     node.hold(*files(2))
-    node.machine.begin_install()
+    node.machine.begin_snapshot_install()
     refused = await node.dump(by_gtid())
     assert (refused.refusal.code, bytes(refused.raw)) == (1105, b"")
 
@@ -44,7 +44,7 @@ async def test_a_snapshot_install_ends_a_waiting_dump(autojump_clock, held):
     node.hold(*files(held))
     async with node.dumping(by_gtid(non_blocking=False)) as replica:
         assert replica.refusal is None
-        node.machine.begin_install()
+        node.machine.begin_snapshot_install()
         await trio.testing.wait_all_tasks_blocked()
         assert replica.refusal.code == 1105
         assert not node.relay.readers
@@ -64,7 +64,7 @@ async def test_a_snapshot_install_ends_a_dump_to_a_slow_replica(autojump_clock):
         nursery.start_soon(replica.attach, node)
         await trio.testing.wait_all_tasks_blocked()
         assert node.relay.readers
-        node.machine.begin_install()
+        node.machine.begin_snapshot_install()
     assert replica.refusal.code == 1105
 
 
@@ -74,8 +74,8 @@ async def test_a_read_distinguishes_a_snapshot_install_from_other_cancellations(
     with trio.move_on_after(1) as scope, node.relay.reading():
         await trio.sleep_forever()
     assert scope.cancelled_caught
-    node.machine.begin_install()
-    with pytest.raises(InstallingError), node.relay.reading():
+    node.machine.begin_snapshot_install()
+    with pytest.raises(SnapshotInstallingError), node.relay.reading():
         await trio.sleep_forever()
 
 
@@ -106,8 +106,8 @@ class Starts:
         assert channel == 0
         return self.starts.get(ordinal)
 
-    def begin_install(self, snapshot): ...
-    def finish_install(self, snapshot, *, state, members): ...
+    def begin_snapshot_install(self, snapshot): ...
+    def finish_snapshot_install(self, snapshot, *, state, members): ...
     def sync(self): ...
 
 
@@ -152,7 +152,7 @@ async def test_snapshot_install_clears_cached_state_and_wakes_waiting_readers(au
     waited = trio.Event()
 
     async def wait(visible):
-        await node.relay.wait_beyond(visible)
+        await node.relay.wait_for_new_events(visible)
         waited.set()
 
     async with trio.open_nursery() as nursery:

@@ -16,15 +16,15 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.recovery.dependents import find_dependents
 from kingbus.relay import noting
-from kingbus.relay.gtid_position import position_before
+from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.relay.spans import runs
 from kingbus.relay.walk import FilteredWalk
-from kingbus.search.ends import find_end
+from kingbus.search.ends import find_recovery_end
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import encode
 from kingbus.statements.statement import Table
-from kingbus.storage.at_rest import AtRest, Keyring, RestKey
+from kingbus.storage.at_rest import Keyring, LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
@@ -207,7 +207,9 @@ def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
         answers["until"] = await dumped(node, at(str(had), until=until))
         answers["old client"] = await dumped(node, by_position(file.name, position))
         answers["position"] = await dumped(node, by_position(file.name, position, **KNOWS_ALL))
-        assert await position_before(node.relay, node.relay.state.files[0], position) == had
+        assert (
+            await find_gtid_position_before(node.relay, node.relay.state.files[0], position) == had
+        )
         return answers
 
     async def check() -> None:
@@ -303,7 +305,7 @@ async def test_span_index_matches_non_ascii_table_names_case_insensitively() -> 
     assert numbers(await found(node.relay, tables=(Table("shop", "Заказы"),), kind="insert")) == [
         50
     ]
-    end = await find_end(node.relay, after=gtids("a:59"))
+    end = await find_recovery_end(node.relay, after=gtids("a:59"))
     later = await find_dependents(node.relay, gtids("a:31"), end, listed_max=9)
     assert later.dependent == gtids("a:50")
 
@@ -365,8 +367,8 @@ async def test_span_indexing_continues_past_a_corrupt_log_entry() -> None:
 async def test_span_index_of_an_encrypted_log_does_not_expose_table_names(
     tmp_path: Path, level: int
 ) -> None:
-    key = RestKey.of(ClusterSecret.of(bytes(32)))
-    node = DiskNode(tmp_path, at_rest=AtRest(level=level, key=key))
+    key = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
+    node = DiskNode(tmp_path, at_rest=LogEncodingSettings(level=level, key=key))
     try:
         await noted(node)
         node.reopen()
@@ -386,8 +388,8 @@ def all_bytes(directory: Path) -> bytes:
 async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
     tmp_path: Path,
 ) -> None:
-    key = RestKey.of(ClusterSecret.of(bytes(32)))
-    node = DiskNode(tmp_path, at_rest=AtRest(key=key))
+    key = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
+    node = DiskNode(tmp_path, at_rest=LogEncodingSettings(key=key))
     hold_as_committed(node, shop())
     node.close()
     store = LogStore.open(
@@ -466,5 +468,5 @@ async def test_the_background_task_indexes_an_existing_log_into_spans(autojump_c
         nursery.cancel_scope.cancel()
     assert 0 < metrics.value("kingbus_unnoted_bytes") < file.end // 2
     assert len(node.database.layouts) <= len(node.database.notes) < 70
-    end = await find_end(node.relay, after=one(UUID_A, "", 300))
+    end = await find_recovery_end(node.relay, after=one(UUID_A, "", 300))
     assert end.executed == gtids("a:1-300")

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kingbus import metrics
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, GtidSet
-from kingbus.binlog.mariadb_gtid import key_of
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.pb.command_pb2 import Command, EventBatch, GtidRun
 from kingbus.raft.types import EntryType
 from kingbus.relay import relays
@@ -210,8 +210,12 @@ STEADY: dict[str, Change] = {
     "tagged": with_runs((UUID_A, "blue", 2, 3)),
     "anonymous": with_runs((b"", "", 1, 2)),
     "anonymous at the end": with_runs((UUID_A, "", 2, 2), (b"", "", 1, 1)),
-    "MariaDB": with_runs((key_of(0, 1), "", 7, 8)),
-    "MariaDB falls": with_runs((key_of(0, 1), "", 7, 7), (key_of(0, 2), "", 3, 3), falls=True),
+    "MariaDB": with_runs((make_domain_server_key(0, 1), "", 7, 8)),
+    "MariaDB falls": with_runs(
+        (make_domain_server_key(0, 1), "", 7, 7),
+        (make_domain_server_key(0, 2), "", 3, 3),
+        falls=True,
+    ),
 }
 
 
@@ -296,8 +300,8 @@ def test_any_bytes_leave_the_same_state(batches, damage, kept) -> None:
     for number, names in enumerate(batches, 1):
         command, state = Command.FromString(usual.SerializeToString()), twins.relay.state
         meta = command.event_batch
-        meta.sequence, meta.start_position = state.next_sequence, state.open_end
-        meta.visible_position = meta.end_position = state.open_end + 300
+        meta.sequence, meta.start_position = state.next_sequence, state.next_batch_position
+        meta.visible_position = meta.end_position = state.next_batch_position + 300
         meta.gtid_runs[0].first, meta.gtid_runs[0].last = 2 * number, 2 * number + 1
         for name in names:
             CHANGES[name](meta)
@@ -322,7 +326,7 @@ def test_fast_apply_path_accepts_only_the_next_event_batch() -> None:
     assert not machine.apply_steady(replace(entry, data=entry.data + bytes(64 << 10)))
     assert not machine.apply_steady(replace(entry, index=entry.index + 1))
     assert not machine.apply_steady(replace(entry, type=EntryType(1)))
-    machine.begin_install()
+    machine.begin_snapshot_install()
     assert not machine.apply_steady(entry)
     assert machine.digest() == twins.machine.digest()
     machine.install(machine.state)
@@ -523,9 +527,14 @@ async def test_a_failing_dump_does_not_end_other_dumps() -> None:
 
 def test_add_next_accepts_only_numbers_that_directly_follow_the_gtid_set() -> None:
     gtids = GtidSet()
-    assert not gtids.add_next(UUID_A, "", 1, 2)
+    assert not gtids.add_if_consecutive(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 5, 6)
     assert str(gtids).endswith(":1-2:5-6")
-    assert [gtids.add_next(UUID_A, "", first, 9) for first in (3, 6, 8, 7)] == [0, 0, 0, 1]
+    assert [gtids.add_if_consecutive(UUID_A, "", first, 9) for first in (3, 6, 8, 7)] == [
+        0,
+        0,
+        0,
+        1,
+    ]
     assert str(gtids).endswith(":1-2:5-9")

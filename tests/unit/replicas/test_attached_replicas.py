@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user, stored_user
+from kingbus.accounts.users import new_user, user_from_stored_record
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
 from kingbus.mysql.constants import DumpFlag
 from kingbus.replicas.dump.dump import run_dump
-from kingbus.replicas.dump.request import ALL_SENT
+from kingbus.replicas.dump.request import STATE_ALL_SENT
 from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.certificates import certificate
@@ -28,8 +28,8 @@ from tests.support.replicas.served_properties import UUID, MemorySource
 
 KEY = auth.PrivateKey.generate()
 USERS = [
-    stored_user(new_user("repl", "hunter2")),
-    stored_user(new_user("root", "hunter2", ("replication", "admin"))),
+    user_from_stored_record(new_user("repl", "hunter2")),
+    user_from_stored_record(new_user("root", "hunter2", ("replication", "admin"))),
 ]
 REPLICA = "51e89af9-e4f4-11f1-8609-02fc00000001"
 OK = bytes.fromhex("00000002000000")
@@ -79,7 +79,9 @@ class Listener:
         async with self.client(**more) as client:
             await dump(client)
             await events(client, HEAD + EACH * self.transactions)
-            await until(lambda: all(each.state == ALL_SENT for each in self.server.replicas()))
+            await until(
+                lambda: all(each.state == STATE_ALL_SENT for each in self.server.replicas())
+            )
             self.commit()
             await events(client, EACH)
             assert self.sender._waiting, "it is served alone"
@@ -168,7 +170,7 @@ async def test_replica_status_shows_position_last_gtid_and_bytes_sent(listener: 
     """Its position, its last transaction, and the bytes that it was sent."""
     before = metrics.value("kingbus_dump_bytes_total")
     async with listener.replica():
-        await until(lambda: listener.server.replicas()[0].state == ALL_SENT)
+        await until(lambda: listener.server.replicas()[0].state == STATE_ALL_SENT)
         (shown,) = listener.server.replicas()
         visible = listener.feed.node.relay.state.visible
         assert (shown.file, shown.position) == (visible.served_name, visible.position)

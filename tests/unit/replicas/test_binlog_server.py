@@ -13,16 +13,16 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.accounts.users import ServerUser, new_user, stored_user
+from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.semi_sync import acknowledgement
+from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import (
     BinlogDump,
     RegisterReplica,
     encode_dump,
-    encode_register,
+    encode_register_replica,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability, ColumnType, DumpFlag
 from kingbus.mysql.errors import MySQLError
@@ -31,11 +31,11 @@ from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.net.sockets import AddressInUseError, ListenError
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas.dump.request import ALL_SENT, DumpRefusedError
+from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpRefusedError
 from kingbus.replicas.server.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
-from kingbus.replicas.server.client_wire import greeting_plugin, greeting_version
+from kingbus.replicas.server.client_wire import default_auth_plugin_for, greeting_version
 from kingbus.replicas.wire import streams
-from kingbus.security.certificate_files import read_pair
+from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import Requirement
 from kingbus.sql.prepared import PreparedStatements
 from tests.support.certificates import certificate
@@ -102,15 +102,15 @@ def test_a_cached_password_digest_is_ignored_after_the_password_changes() -> Non
     """A member that knows no digests changes the rest of a user and keeps it."""
     user, other = new_user("repl", PASSWORD), new_user("repl", "other")
     user.sha2_verifier, user.native_verifier = other.sha2_verifier, other.native_verifier
-    assert stored_user(user).fast_digest is None
-    assert stored_user(other).fast_digest == auth.sha2_fast_digest(b"other")
-    assert stored_user(new_user("repl", PASSWORD, native=False)).fast_digest is None
+    assert user_from_stored_record(user).fast_digest is None
+    assert user_from_stored_record(other).fast_digest == auth.sha2_fast_digest(b"other")
+    assert user_from_stored_record(new_user("repl", PASSWORD, native=False)).fast_digest is None
 
 
 async def test_first_caching_sha2_login_needs_neither_tls_nor_the_rsa_public_key() -> None:
     """As a replica of MySQL 8 comes with default settings, also to a node that just started."""
     async with serving() as server:
-        server.set_users([stored_user(new_user("repl", PASSWORD))])
+        server.set_users([user_from_stored_record(new_user("repl", PASSWORD))])
         async with await connect(server) as client:
             assert await client.login("repl", PASSWORD, plugin="fast sha2") == OK
 
@@ -189,7 +189,7 @@ async def test_full_auth_counts_as_one_failed_login_only_if_the_password_is_wron
 
 async def test_failed_tls_handshake_is_logged_with_the_openssl_reason(tmp_path: Path) -> None:
     """With OpenSSL's reason, since the client often shows none."""
-    context = read_pair(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).server_context()
     async with serving(ssl_context=context) as server, await connect(server) as client:
         request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=45)
         await client.greeting()
@@ -221,7 +221,7 @@ async def test_unfinished_tls_handshake_is_dropped_at_the_login_timeout(
 ) -> None:
     """Within the time for the login, silent or halfway; others log in meanwhile."""
     del autojump_clock
-    context = read_pair(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).server_context()
     async with serving(ssl_context=context) as server, await connect(server) as client:
         request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=45)
         before = trio.current_time()
@@ -588,7 +588,9 @@ async def test_ok_packet_warning_count_includes_notes() -> None:
 
 async def test_dump_and_register_commands_require_the_replication_privilege() -> None:
     """Without the right a dump is 1227 and registering is 1045, as a source answers."""
-    register = encode_register(RegisterReplica(server_id=7, host="h", port=3306, source_id=0))
+    register = encode_register_replica(
+        RegisterReplica(server_id=7, host="h", port=3306, source_id=0)
+    )
     async with serving() as server:
         async with await replica(server, "reader") as client:
             await client.send(register)
@@ -679,8 +681,8 @@ def test_greeting_version_has_the_5_5_5_prefix_only_for_mariadb_10() -> None:
     assert greeting_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
     assert greeting_version("9.7.4") == "9.7.4"
     # Its clients come without MySQL's plugin, or look for it where it is not.
-    assert greeting_plugin("mariadb") == "mysql_native_password"
-    assert greeting_plugin("mysql") == "caching_sha2_password"
+    assert default_auth_plugin_for("mariadb") == "mysql_native_password"
+    assert default_auth_plugin_for("mysql") == "caching_sha2_password"
 
 
 @pytest.mark.parametrize(
@@ -697,7 +699,9 @@ async def test_a_dump_with_an_invalid_or_unusable_gtid_set_is_refused_at_once(
             assert (await client.error()).code == code
             assert await client.packet() is None
         assert server.dumper.requests == []
-        assert [each.refusal for each in server.take_left()] == (["other"] if code == 1236 else [])
+        assert [each.refusal for each in server.pop_ended_dumps()] == (
+            ["other"] if code == 1236 else []
+        )
 
 
 @pytest.mark.parametrize(
@@ -717,7 +721,9 @@ async def test_a_failed_dump_affects_only_its_replica(failure: Exception, code: 
         assert "defect" not in error.message
         assert await client.packet() is None
         assert await other.execute("SET @a = 1") == OK
-        assert [each.refusal for each in server.take_left()] == ["other" if code == 1236 else ""]
+        assert [each.refusal for each in server.pop_ended_dumps()] == [
+            "other" if code == 1236 else ""
+        ]
 
 
 async def test_client_disconnect_ends_its_dump_immediately() -> None:
@@ -864,7 +870,7 @@ async def test_unregistered_dump_client_is_listed_with_port_zero() -> None:
 
 async def test_the_status_shows_the_details_of_an_attached_replica() -> None:
     """Everything the status route and SHOW PROCESSLIST need."""
-    register = encode_register(
+    register = encode_register_replica(
         RegisterReplica(server_id=71, host="rep-host", port=33071, source_id=0)
     )
     async with serving(clock=lambda: 1000.0) as server, await replica(server) as client:
@@ -896,7 +902,7 @@ async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offe
         assert (await client.execute("SET @rpl_semi_sync_slave = 1")) == OK
         await begin_dump(client)
         await until(server.replicas)
-        ack = acknowledgement("binlog.000003", (1 << 32) + 7)
+        ack = build_ack_packet("binlog.000003", (1 << 32) + 7)
         await client.stream.send_all(encode_payload(b"\x0e", 0)[0] + ack[:9])
         await client.stream.send_all(ack[9:])
         await until(lambda: server.replicas()[0].acknowledged_file)
@@ -911,13 +917,13 @@ async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offe
         left = server.connections.unacknowledged_bytes(REPLICA)
         assert metrics.value("kingbus_replica_unacknowledged_bytes", replica=REPLICA) == left
         # A real source passes over a wrong number, and the dump goes on.
-        wrong = bytearray(acknowledgement("binlog.000008", 4))
+        wrong = bytearray(build_ack_packet("binlog.000008", 4))
         wrong[3] = 9
-        await client.stream.send_all(wrong + acknowledgement("binlog.000004", 4))
+        await client.stream.send_all(wrong + build_ack_packet("binlog.000004", 4))
         await until(lambda: server.replicas()[0].acknowledged_position == 4)
         assert server.replicas()[0].acknowledged_file == "binlog.000004"
         # What is no packet ends the reading of acknowledgements, not the dump.
-        await client.stream.send_all(b"\xff" * 50 + acknowledgement("binlog.000009", 5))
+        await client.stream.send_all(b"\xff" * 50 + build_ack_packet("binlog.000009", 5))
         await trio.testing.wait_all_tasks_blocked(0.01)
         assert server.replicas()[0].acknowledged_position == 4
     assert server.dumper.requests[0].semi_sync
@@ -962,7 +968,7 @@ async def test_replica_semi_sync_request_is_ignored_when_the_relay_does_not_offe
         assert (await client.execute("SET @rpl_semi_sync_replica = 1")) == OK
         await begin_dump(client)
         await until(server.replicas)
-        await client.stream.send_all(acknowledgement("binlog.000003", 7))
+        await client.stream.send_all(build_ack_packet("binlog.000003", 7))
         await trio.testing.wait_all_tasks_blocked(0.01)
         [found] = server.replicas()
     assert not found.semi_sync and not found.acknowledged_file
@@ -1049,7 +1055,7 @@ async def test_a_password_change_affects_only_new_logins() -> None:
     """A replica that is attached stays."""
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
-        server.set_users([stored_user(new_user("repl", "other"))])
+        server.set_users([user_from_stored_record(new_user("repl", "other"))])
         async with await connect(server) as late:
             assert (await late.login("repl", PASSWORD))[:3] == b"\xff\x15\x04"
         async with await connect(server) as late:
@@ -1085,7 +1091,7 @@ def recovering(name: str = "recovery-1", channel: int = 0) -> ServerUser:
     user = new_user(name, PASSWORD)
     user.end.CopyFrom(END.to_record())
     user.channel = channel
-    return stored_user(user)
+    return user_from_stored_record(user)
 
 
 async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point() -> None:
@@ -1104,7 +1110,7 @@ async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point()
             assert list(server.reading()) == []
             connection = next(iter(server.connections))
             assert connection.dump is not None
-            connection.dump.progress.state = ALL_SENT
+            connection.dump.progress.state = STATE_ALL_SENT
             assert server.recovered == set()
         await until(lambda: server.recovered == {"recovery-1"})
     assert [request.end for request in server.dumper.requests] == [END]
@@ -1143,10 +1149,10 @@ async def test_disconnected_replica_is_included_in_one_more_retention_report() -
             assert list(server.connections.hosts()) == [(REPLICA, "127.0.0.1")]
         await until(lambda: not server.replicas())
         assert list(server.reading()) == []
-        (left,) = server.take_left()
+        (left,) = server.pop_ended_dumps()
         assert (left.replica, left.host, left.file) == (REPLICA, "127.0.0.1", "binlog.000003")
         assert not left.refusal
-        assert server.take_left() == []
+        assert server.pop_ended_dumps() == []
 
 
 async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() -> None:
@@ -1155,4 +1161,4 @@ async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() ->
         async with await replica(server) as client:
             await begin_dump(client, dump_gtid(flags=DumpFlag.NON_BLOCK))
         await until(lambda: not server.replicas())
-        assert server.take_left() == []
+        assert server.pop_ended_dumps() == []

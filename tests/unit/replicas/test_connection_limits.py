@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from kingbus.net.connection_limits import ConnectionLimiter, Slot
-from kingbus.net.open_files import REPLICAS_MAX, RESERVED_FILES, PortLimits
+from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, RESERVED_FILES, PortLimits
 from kingbus.replicas.server.binlog_server import ChannelLimiters
 
 
@@ -42,7 +42,7 @@ async def test_with_enough_descriptors_named_channels_do_not_limit_the_default_c
     """Each of the two limiters has its full number."""
     limiters = ChannelLimiters(PortLimits.within(65536))
     admitted = [len(fill(limiters.of(name))) for name in ("shop", "crm", "")]
-    assert admitted == [REPLICAS_MAX, 0, REPLICAS_MAX]
+    assert admitted == [REPLICA_CONNECTIONS_MAX, 0, REPLICA_CONNECTIONS_MAX]
 
 
 async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connection() -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.replicas.nodes.distribution import ReplicaBalancer, moves
+from kingbus.replicas.nodes.distribution import ReplicaBalancer, plan_replica_moves
 from kingbus.sql.source_list import SourceNode
 
 ASKS_SECONDS = 5.0
@@ -53,7 +53,9 @@ class Estate:
         for second in range(int(ASKS_SECONDS)):
             nodes = self._told()
             for replica in replicas[second :: int(ASKS_SECONDS)]:
-                chosen = self._random.choice(self._answering).node_for(replica, nodes)
+                chosen = self._random.choice(self._answering).preferred_node_for_replica(
+                    replica, nodes
+                )
                 moved += bool(chosen) and chosen != self.places[replica]
                 self.places[replica] = chosen or self.places[replica]
         return moved
@@ -79,18 +81,21 @@ def test_replicas_are_spread_evenly_and_then_not_moved_again(count: int, asked: 
 def test_replicas_are_moved_off_a_leaving_node_and_avoid_the_leader() -> None:
     """And one replica more than elsewhere is no reason to move."""
     nodes = [node("n1", leads=True), node("n2", "a", "b"), node("n3", "c")]
-    assert moves(nodes) == {}
+    assert plan_replica_moves(nodes) == {}
     leaving = [nodes[0], replace(nodes[1], is_leaving=True), nodes[2]]
-    assert moves(leaving) == {"a": "n3", "b": "n3"}
-    assert moves([nodes[0], leaving[1], node("n3", is_up=False)]) == {"a": "n1", "b": "n1"}
-    assert moves([replace(each, is_up=False) for each in nodes]) == {}
+    assert plan_replica_moves(leaving) == {"a": "n3", "b": "n3"}
+    assert plan_replica_moves([nodes[0], leaving[1], node("n3", is_up=False)]) == {
+        "a": "n1",
+        "b": "n1",
+    }
+    assert plan_replica_moves([replace(each, is_up=False) for each in nodes]) == {}
 
 
 def test_replicas_behind_one_address_move_together() -> None:
     """Replicas behind one address get one answer, so a difference alone must not move them."""
     nodes = [node("n1", leads=True), node("n2", "same", "same", "same", "b"), node("n3")]
-    assert moves(nodes) == {"b": "n3"}
-    assert moves([nodes[0], replace(nodes[1], is_leaving=True), nodes[2]]) == {
+    assert plan_replica_moves(nodes) == {"b": "n3"}
+    assert plan_replica_moves([nodes[0], replace(nodes[1], is_leaving=True), nodes[2]]) == {
         "same": "n3",
         "b": "n3",
     }
@@ -98,4 +103,4 @@ def test_replicas_behind_one_address_move_together() -> None:
 
 def test_no_replica_is_moved_while_a_member_reports_nothing() -> None:
     """It runs an earlier version."""
-    assert moves([node("n1", "a", "b", "c"), replace(node("n2"), replicas=None)]) == {}
+    assert plan_replica_moves([node("n1", "a", "b", "c"), replace(node("n2"), replicas=None)]) == {}

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.relay.relays import Relays
@@ -622,7 +622,7 @@ async def test_format_description_created_flag_is_cleared_for_a_replica_resuming
     description, *later = [event for event in replica.events if event[4] == FORMAT_DESCRIPTION]
     file = second if known == "a:1-3" else first
     stored = file.events[0].data
-    assert is_intact(description)
+    assert has_valid_crc(description)
     assert description[:71] + description[75:-4] == stored[:71] + stored[75:-4]
     assert description[71:75] == (stored[71:75] if created else bytes(4))
     assert stored[71:75] != bytes(4)
@@ -859,7 +859,7 @@ async def test_a_replica_that_sums_event_lengths_has_the_right_position_after_ga
     sent = [e.data for e in [*file.events[:2], *file.events[10:18], *file.events[26:]]]
     descriptions = [event for event in replica.events if event[4] == FORMAT_DESCRIPTION]
     for each in descriptions[not at :]:
-        assert is_intact(each)
+        assert has_valid_crc(each)
         assert (each[13:17], each[71:75]) == (bytes(4), bytes(4))
     wanted = [event for event in sent if int.from_bytes(event[13:17], "little") > position]
     assert [each for each in replica.stored if each in sent] == wanted

@@ -13,12 +13,12 @@ from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.server.context import Dumper
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import AtRest, RestKey
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from tests.support.disk_node import Attached, DiskNode, dumping, here, until
 from tests.support.relay_logs import binlog, numbered, packets_of
 from tests.support.relay_node import by_gtid, by_position
 
-KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
 
 
 def hold(node: DiskNode, *, files: int = 3, size: int = 7, bytes_: int = 3000) -> None:
@@ -67,9 +67,11 @@ async def test_a_socket_receives_the_same_bytes_as_an_in_memory_sink(tmp_path: P
             assert theirs.progress.position == ours.progress.position
 
 
-@pytest.mark.parametrize("form", [AtRest(level=1), AtRest(level=1, key=KEY)])
+@pytest.mark.parametrize(
+    "form", [LogEncodingSettings(level=1), LogEncodingSettings(level=1, key=KEY)]
+)
 async def test_dump_decodes_compressed_and_encrypted_entries_instead_of_using_sendfile(
-    tmp_path: Path, form: AtRest
+    tmp_path: Path, form: LogEncodingSettings
 ) -> None:
     """Nothing of it is sent unread."""
     async with dumping(tmp_path, at_rest=form) as (node, dumper):

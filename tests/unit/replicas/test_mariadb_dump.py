@@ -6,17 +6,17 @@ from functools import partial
 import pytest
 import trio.testing
 
-from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
 from kingbus.binlog.mariadb import decode_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.relay import gtid_position
-from kingbus.relay.ended_log import EndedLog
+from kingbus.relay.ended_log import PointInTimeLog
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import Row, gtids_of
+from kingbus.relay.served_rows import Row, decode_cached_gtid_set
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.shared_sender import SharedSender
@@ -83,7 +83,7 @@ async def test_a_dump_by_gtid_skips_transactions_that_the_replica_has(number: in
     # A replica drops its temporary tables at a description that was created: not one that is
     # behind it already.
     stored = file.events[0].event
-    assert is_intact(description)
+    assert has_valid_crc(description)
     assert description[71:75] == (bytes(4) if number else stored[71:75])
     assert description[:71] + description[75:-4] == stored[:71] + stored[75:-4]
     assert [e for e in events if e[4] == EventType.GTID_MARIADB] == [e.event for e in sent]
@@ -137,9 +137,9 @@ async def test_batch_row_at_a_recovery_end_point_excludes_later_gtid_domains() -
     relay = holding(file.insert(3).insert(1, domain=5), batch_bytes=1 << 20).relay
     whole = await relay.find_row(relay.state.files[0], end.position - 1)
     assert whole is not None and whole.row.end_position == file.position
-    row = await EndedLog(relay, end).find_row(relay.state.files[0], end.position - 1)
+    row = await PointInTimeLog(relay, end).find_row(relay.state.files[0], end.position - 1)
     assert row is not None
-    assert gtids_of(row.row.gtids) == end.executed
+    assert decode_cached_gtid_set(row.row.gtids) == end.executed
 
 
 @pytest.mark.parametrize(("had", "until"), [(0, 3), (2, 3), (2, 7), (3, 3), (5, 2)])
@@ -235,15 +235,18 @@ async def test_binlog_gtid_pos_is_computed_for_every_binlog_position(
     had: dict[int, tuple[int, int]] = {}
     for row, file in zip(node.relay.state.files, (first, second), strict=True):
         for event in file.events:
-            assert await gtid_position.position_before(node.relay, row, event.start) == Position(
-                had
-            )
+            assert await gtid_position.find_gtid_position_before(
+                node.relay, row, event.start
+            ) == Position(had)
             if event.gtid is not None:
-                domain, server = split_key(event.gtid[0])
+                domain, server = split_domain_server_key(event.gtid[0])
                 had[domain] = server, event.gtid[2]
-        at_end = await gtid_position.position_before(node.relay, row, file.position)
+        at_end = await gtid_position.find_gtid_position_before(node.relay, row, file.position)
         assert at_end == Position(had)
-        assert await gtid_position.position_before(node.relay, row, file.position - 1) is None
+        assert (
+            await gtid_position.find_gtid_position_before(node.relay, row, file.position - 1)
+            is None
+        )
 
 
 @pytest.mark.parametrize(
@@ -349,7 +352,7 @@ async def test_replicas_need_no_position_in_a_domain_that_the_source_deleted(lis
     first.rotate("mdb-bin.000002")
     gtids = GtidSet()
     for domain, (server, last) in Position.parse(listed).last.items():
-        gtids.add(key_of(domain, server), "", 1, last)
+        gtids.add(make_domain_server_key(domain, server), "", 1, last)
     second = some_of_everything("mdb-bin.000002", first=8, gtids=gtids)
     node = holding(first, second)
     assert len((await sent_numbers(node, at("0-1-7")))[0]) == 3 + 7, "while it is held"

@@ -12,7 +12,7 @@ from kingbus.archive.keep_policy import RetentionLimits, outdated
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb import MariaDBGtid
-from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     Command,
@@ -21,11 +21,11 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
 )
 from kingbus.recovery.plan import PlanError, plan_recovery
-from kingbus.relay.gtid_position import position_before
-from kingbus.search.ends import EndError, find_end
-from kingbus.servers.wire.commands import by_gtid, mariadb_position
+from kingbus.relay.gtid_position import find_gtid_position_before
+from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
+from kingbus.servers.wire.commands import by_gtid, mariadb_start_gtid_position
 from kingbus.state.backups import Backup
-from kingbus.state.command import FALLING_VERSION, decode
+from kingbus.state.command import OUT_OF_ORDER_GTIDS_VERSION, decode
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import dumps_of
 from tests.support.archived_node import ArchivedNode
@@ -105,12 +105,12 @@ def test_a_position_is_a_place_in_the_log(
         node.restart()
         state = node.relay.state
         assert (state.mariadb_position, state.digest()) == (position(gtids), digest)
-        assert mariadb_position(by_gtid(state.resume_point())) == str(position(gtids))
+        assert mariadb_start_gtid_position(by_gtid(state.resume_point())) == str(position(gtids))
         assert sent(await node.dump(request)) == wanted
         count = 0
         for row, file in zip(state.files, files, strict=True):
             for event in (each for each in file.events if each.gtid):
-                found = await position_before(node.relay, row, event.start)
+                found = await find_gtid_position_before(node.relay, row, event.start)
                 assert found == position(gtids[:count])
                 count += 1
         if not purged:
@@ -135,7 +135,7 @@ def test_nothing_is_left_out_with_what_was_given_up(
     gtids, stray = [each for each in log if each], GtidSet()
     given_up = data.draw(st.sets(st.sampled_from(gtids), min_size=1))
     for domain, server, number in given_up:
-        stray.add(key_of(domain, server), "", number, number)
+        stray.add(make_domain_server_key(domain, server), "", number, number)
     start = data.draw(st.integers(0, len(gtids)))
 
     async def main() -> None:
@@ -193,10 +193,10 @@ async def test_a_recovery_cannot_end_at_a_gtid_below_an_earlier_sequence_number(
     """MASTER_GTID_WAIT compares numbers. A backup from after the end is not taken for older."""
     log = holding(*files_of(*TWO_MASTERS), batch_bytes=batch_bytes).relay
     for gtid in ("0-1-2", "0-1-3"):
-        with pytest.raises(EndError, match=f"up to 0-.-3 before {gtid}"):
-            await find_end(log, after=GtidSet.parse(gtid))
-    assert await find_end(log, after=GtidSet.parse("0-1-4"))
-    end = await find_end(log, before=GtidSet.parse("0-1-2"))
+        with pytest.raises(LogEndNotFoundError, match=f"up to 0-.-3 before {gtid}"):
+            await find_recovery_end(log, after=GtidSet.parse(gtid))
+    assert await find_recovery_end(log, after=GtidSet.parse("0-1-4"))
+    end = await find_recovery_end(log, before=GtidSet.parse("0-1-2"))
     with pytest.raises(PlanError, match="after that end"):
         plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
 
@@ -206,8 +206,8 @@ def test_only_falling_sequence_numbers_require_the_newer_command_version() -> No
     rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
     for node, is_new in ((rising, False), (fallen, True)):
         needed = max(decode(entry.data)[0].version for entry in node.log.entries)
-        assert (needed >= FALLING_VERSION) == is_new
-        assert (node.relay.state.to_record().version >= FALLING_VERSION) == is_new
+        assert (needed >= OUT_OF_ORDER_GTIDS_VERSION) == is_new
+        assert (node.relay.state.to_record().version >= OUT_OF_ORDER_GTIDS_VERSION) == is_new
     assert rising.relay.state.resume_point().may_fall
     rising.command(Command(member_attributes=MemberAttributes(member_id=2, command_version=10)))
     assert not rising.relay.state.resume_point().may_fall
@@ -219,10 +219,10 @@ async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_
     stray = GtidSet.parse("0-1-11..11")
     choice = SourceChoice(number=1, address="b:3306", reason="failover", given_up=stray.encode())
     node.command(Command(source_choice=choice))
-    assert mariadb_position(by_gtid(node.relay.state.resume_point())) == "0-1-10"
+    assert mariadb_start_gtid_position(by_gtid(node.relay.state.resume_point())) == "0-1-10"
     node = holding(*files_of((0, 1, 10), (0, 1, 11), (0, 2, 11)))
     node.command(Command(source_choice=choice))
-    assert mariadb_position(by_gtid(node.relay.state.resume_point())) == "0-2-11"
+    assert mariadb_start_gtid_position(by_gtid(node.relay.state.resume_point())) == "0-2-11"
     assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
 
 
@@ -232,7 +232,7 @@ async def test_an_accepted_gap_may_end_below_the_highest_number() -> None:
         Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True))
     )
     node.command(Command(receiver_session=ReceiverSession(epoch=2, flavor="mariadb")))
-    assert mariadb_position(node.relay.state.resume_point()) == "0-1-4"
+    assert mariadb_start_gtid_position(node.relay.state.resume_point()) == "0-1-4"
 
 
 async def test_mariadb_gtid_position_from_before_the_relay_start_is_refused() -> None:

@@ -10,11 +10,11 @@ import trio
 
 from kingbus.errors import KingbusError
 from kingbus.replicas.nodes.neighbours import (
-    CALL_METHOD,
-    DRAIN_METHOD,
+    DRAIN_RPC_METHOD,
     REMOVAL_SECONDS_MAX,
+    REPLICA_REPORT_RPC_METHOD,
     MemberReport,
-    Neighbours,
+    ReplicaLocations,
 )
 
 
@@ -28,7 +28,7 @@ class Door:
     def attached(self) -> list[str]:
         return list(self.replicas)
 
-    def has_followers(self) -> bool:
+    def has_movable_replicas(self) -> bool:
         return bool(self.replicas)
 
     def can_send_away(self) -> bool:
@@ -52,8 +52,8 @@ class Members:
         self.running = {member: self.make(member) for member in sorted(self.connected)}
         self.calls = 0
 
-    def make(self, member: int) -> Neighbours:
-        return Neighbours(
+    def make(self, member: int) -> ReplicaLocations:
+        return ReplicaLocations(
             transport=self,
             member_id=member,
             listeners=lambda: self.doors[member],
@@ -76,9 +76,9 @@ class Members:
         if target not in self.connected:
             raise KingbusError("unreachable")
         caller = next(each for each in self.connected if each != target)
-        if method == DRAIN_METHOD:
+        if method == DRAIN_RPC_METHOD:
             return Answer(200, await self.running[target].handle_drain_call(caller, body))
-        assert method == CALL_METHOD
+        assert method == REPLICA_REPORT_RPC_METHOD
         return Answer(200, await self.running[target].handle_call(caller, body))
 
     @contextmanager
@@ -150,11 +150,11 @@ async def test_closing_listener_announces_draining_and_waits_for_replicas_to_mov
         with members.all_running(nursery):
             await trio.sleep(2)
             began = trio.current_time()
-            await leaving.send_away([0])
+            await leaving.move_replicas_away([0])
             assert trio.current_time() == began
 
             members.doors[1][0].replicas.append("a")
-            nursery.start_soon(leaving.send_away, [0])
+            nursery.start_soon(leaving.move_replicas_away, [0])
             await trio.sleep(0.1)
             assert other.is_leaving(1, 0)
             assert not other.is_leaving(1, 3)
@@ -163,10 +163,10 @@ async def test_closing_listener_announces_draining_and_waits_for_replicas_to_mov
             assert not other.is_leaving(1, 0)
 
             with trio.fail_after(8):
-                await leaving.send_away([0])
+                await leaving.move_replicas_away([0])
             members.doors[1][0].others = False
             began = trio.current_time()
-            await leaving.send_away([0])
+            await leaving.move_replicas_away([0])
             assert trio.current_time() == began
 
 

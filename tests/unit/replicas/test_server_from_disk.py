@@ -7,7 +7,7 @@ from pathlib import Path
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user, stored_user
+from kingbus.accounts.users import new_user, user_from_stored_record
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
@@ -20,8 +20,8 @@ from tests.support.replicas.served_properties import UUID, MemorySource
 
 KEY = auth.PrivateKey.generate()
 USERS = [
-    stored_user(new_user("repl", "hunter2")),
-    stored_user(new_user("root", "hunter2", ("replication", "admin"))),
+    user_from_stored_record(new_user("repl", "hunter2")),
+    user_from_stored_record(new_user("root", "hunter2", ("replication", "admin"))),
 ]
 REPLICA = "51e89af9-e4f4-11f1-8609-02fc00000001"
 OK = bytes.fromhex("00000002000000")

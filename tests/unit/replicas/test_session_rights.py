@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.accounts.hosts import host_of
-from kingbus.accounts.users import ServerUser, new_user, stored_user
+from kingbus.accounts.hosts import parse_account_host
+from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.security.certificate_files import read_pair
+from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import Requirement
 from kingbus.security.revocations import Revocations
 from tests.support.certificates import certificate
@@ -27,7 +27,7 @@ from tests.support.replicas.binlog_server import (
 from tests.support.replicas.raw_client import RawClient
 
 REPL, READER, ROOT = USERS
-SAME_PASSWORD = stored_user(new_user("reader", PASSWORD, ()))
+SAME_PASSWORD = user_from_stored_record(new_user("reader", PASSWORD, ()))
 
 
 async def is_closed(client: RawClient) -> bool:
@@ -51,7 +51,7 @@ async def test_privilege_changes_apply_from_the_next_statement() -> None:
         assert (await client.execute(ask))[:3] == b"\xff\xcb\x04"
 
 
-@pytest.mark.parametrize("users", [[], [stored_user(new_user("reader", "other", ()))]])
+@pytest.mark.parametrize("users", [[], [user_from_stored_record(new_user("reader", "other", ()))]])
 async def test_a_session_ends_when_its_credentials_are_no_longer_valid(
     users: list[ServerUser],
 ) -> None:
@@ -67,7 +67,7 @@ async def test_a_session_ends_when_its_credentials_are_no_longer_valid(
 async def test_setting_the_same_password_again_keeps_existing_sessions_open() -> None:
     """Its salt is new, and that is all that is."""
     async with serving() as server:
-        server.set_users([stored_user(new_user("reader", PASSWORD, ()))])
+        server.set_users([user_from_stored_record(new_user("reader", PASSWORD, ()))])
         async with await opened(server, "reader") as client:
             server.set_users([SAME_PASSWORD])
             assert await client.execute("SET @a = 1") == OK
@@ -80,7 +80,7 @@ async def test_revoking_replication_ends_a_dump_but_a_password_change_does_not()
             server.set_users([REPL])
             async with await replica(server) as client:
                 await begin_dump(client)
-                server.set_users([stored_user(new_user("repl", "other"))])
+                server.set_users([user_from_stored_record(new_user("repl", "other"))])
                 assert len(server.replicas()) == 1
                 server.set_users(users)
                 assert (await client.error()).code == code
@@ -90,13 +90,13 @@ async def test_revoking_replication_ends_a_dump_but_a_password_change_does_not()
 async def test_revoking_a_certificate_ends_the_sessions_that_used_it(tmp_path: Path) -> None:
     """A dump at once, a session at its next statement; and nobody logs in with it any more."""
     authorities = authority_file(tmp_path)
-    asking = read_pair(*issue(tmp_path)).server_context()
+    asking = read_certificate_and_key(*issue(tmp_path)).server_context()
     asking.load_verify_locations(authorities)
     asking.verify_mode = ssl.CERT_OPTIONAL
     known = ssl.create_default_context(cafile=authorities)
     file = issue_to_client(tmp_path, "app")
     known.load_cert_chain(file)
-    until = read_pair(file, file).expires
+    until = read_certificate_and_key(file, file).expires
 
     async def login(server: BinlogServer, user: str) -> tuple[RawClient, bytes]:
         client = await connect(server)
@@ -125,11 +125,13 @@ async def test_the_account_with_the_most_specific_host_applies(tmp_path: Path) -
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate_file, key_file)
-    loopback = replace(READER, host=host_of("127.0.0.%"), require=Requirement(kind="ANY"))
+    loopback = replace(
+        READER, host=parse_account_host("127.0.0.%"), require=Requirement(kind="ANY")
+    )
     users = [
-        stored_user(new_user("reader", "other", ())),
+        user_from_stored_record(new_user("reader", "other", ())),
         loopback,
-        replace(ROOT, name="reader", host=host_of("10.0.0.0/8")),
+        replace(ROOT, name="reader", host=parse_account_host("10.0.0.0/8")),
     ]
     async with serving(ssl_context=context) as server:
         server.set_users(users)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kingbus.replicas.dump import next_packets, shared_sender
 from kingbus.replicas.dump.dump import run_dump
-from kingbus.replicas.dump.request import ALL_SENT, SENDING, DumpRequest
+from kingbus.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpRequest
 from kingbus.replicas.dump.shared_sender import SharedSender
 from tests.support.disk_node import Attached
 from tests.support.relay_feed import Feed, begun, perform, steps
@@ -152,12 +152,12 @@ async def test_slow_replica_does_not_delay_others_and_rejoins_the_shared_sender(
             commit(feed)
             await trio.testing.wait_all_tasks_blocked()
         assert len(slow.raw) < len(quick.raw)
-        assert slow.progress.state == SENDING
+        assert slow.progress.state == STATE_SENDING
         assert slow.progress.bytes_sent < len(slow.raw), "counted when it is whole"
         slow.drained.set()
         await trio.testing.wait_all_tasks_blocked()
         assert slow.raw == quick.raw
-        assert slow.progress.state == ALL_SENT
+        assert slow.progress.state == STATE_ALL_SENT
         had = slow.at_once
         commit(feed)
         await trio.testing.wait_all_tasks_blocked()

@@ -7,15 +7,19 @@ import trio
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, ServerConfig
-from kingbus.replicas.nodes.neighbours import STUCK_SECONDS, MemberReport, Neighbours
+from kingbus.replicas.nodes.neighbours import (
+    STORAGE_FAULT_HOLD_SECONDS,
+    MemberReport,
+    ReplicaLocations,
+)
 from kingbus.replicas.nodes.source_nodes import (
-    ALONE_SECONDS,
-    RECHECK_SECONDS,
-    Isolation,
-    listening,
+    ISOLATED_REFUSAL_SECONDS,
+    ISOLATION_RECHECK_SECONDS,
+    IsolationPolicy,
+    iter_listener_addresses,
     source_nodes,
 )
-from kingbus.sql.source_list import SourceNode, group_members
+from kingbus.sql.source_list import SourceNode, build_group_member_rows
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.peer import PeerFacts
 
@@ -34,8 +38,8 @@ def state_with(**addresses: str) -> RelayState:
 def seen_by_n1(
     state: RelayState,
     connected: set[int],
-    neighbours: Neighbours,
-    isolation: Isolation,
+    neighbours: ReplicaLocations,
+    isolation: IsolationPolicy,
     *,
     ended: int = 0,
 ) -> dict[str, SourceNode]:
@@ -79,7 +83,7 @@ def test_an_advertised_address_takes_precedence_over_the_listen_address() -> Non
     }
 
     def told() -> list[str]:
-        return [str(address) for _, address in listening(state, CLUSTER, attributes)]
+        return [str(address) for _, address in iter_listener_addresses(state, CLUSTER, attributes)]
 
     assert told() == ["relay1:3390", "10.0.0.2:3391", "10.9.0.3:3392"]
     attributes[N3] = MemberAttributes(advertised=[Advertised(address="[2001:db8::3]:13390")])
@@ -92,21 +96,21 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     it has: a replica that still asks has found no better node."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
     now = 100.0
-    isolation = Isolation(lambda: now)
+    isolation = IsolationPolicy(lambda: now)
     connected: set[int] = set()
 
     def nodes() -> dict[str, SourceNode]:
         return seen_by_n1(state, connected, neighbours, isolation)
 
-    neighbours = Neighbours(
+    neighbours = ReplicaLocations(
         transport=NoCalls(), member_id=N1, listeners=dict, connected=lambda: connected
     )
     assert not nodes()["n1"].is_up
-    now += ALONE_SECONDS - 1
+    now += ISOLATED_REFUSAL_SECONDS - 1
     assert not nodes()["n1"].is_up
     now += 1
     assert nodes()["n1"].is_up
-    now += RECHECK_SECONDS - ALONE_SECONDS
+    now += ISOLATION_RECHECK_SECONDS - ISOLATED_REFUSAL_SECONDS
     assert not nodes()["n1"].is_up
     connected.add(N3)
     assert nodes()["n1"].is_up
@@ -118,7 +122,7 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     await neighbours.handle_call(N2, MemberReport({0: ["a"]}, {0}).encode())
     connected.add(N2)
     assert nodes()["n2"].replicas == ["a"]
-    assert not nodes()["n2"].takes_replicas
+    assert not nodes()["n2"].accepts_new_replicas
 
 
 async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
@@ -127,7 +131,7 @@ async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
     """And they do not come back at once."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
     faults = ["the disk is full"]
-    neighbours = Neighbours(
+    neighbours = ReplicaLocations(
         transport=NoCalls(),
         member_id=N1,
         listeners=dict,
@@ -140,8 +144,8 @@ async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
             await neighbours.handle_call(N2, MemberReport(is_stuck=is_other_stuck).encode())
         )
         assert own.is_stuck == neighbours.is_stuck(N1)
-        nodes = seen_by_n1(state, {N2, N3}, neighbours, Isolation(float))
-        return [name for name, node in nodes.items() if node.takes_replicas]
+        nodes = seen_by_n1(state, {N2, N3}, neighbours, IsolationPolicy(float))
+        return [name for name, node in nodes.items() if node.accepts_new_replicas]
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(neighbours.run)
@@ -149,7 +153,7 @@ async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
         assert await taking(is_other_stuck=False) == ["n2"]
         assert await taking(is_other_stuck=True) == ["n1", "n2"]
         faults.clear()
-        await trio.sleep(STUCK_SECONDS - 2)
+        await trio.sleep(STORAGE_FAULT_HOLD_SECONDS - 2)
         assert await taking(is_other_stuck=False) == ["n2"]
         await trio.sleep(3)
         assert await taking(is_other_stuck=True) == ["n1"]
@@ -159,11 +163,14 @@ async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
 async def test_unresponsive_node_is_omitted_from_the_source_list_until_it_reconnects() -> None:
     """One that refuses connections delays nobody, and an isolated node expels nobody."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:2", n3="10.0.0.3:3")
-    neighbours = Neighbours(transport=NoCalls(), member_id=N1, listeners=dict, connected=set)
+    neighbours = ReplicaLocations(transport=NoCalls(), member_id=N1, listeners=dict, connected=set)
 
     def listed(connected: set[int], ended: int = 0) -> list[object]:
-        nodes = seen_by_n1(state, connected, neighbours, Isolation(float), ended=ended)
-        return [row[3] for row in group_members(list(nodes.values()), str(UUID(int=1)), "8.4.0")]
+        nodes = seen_by_n1(state, connected, neighbours, IsolationPolicy(float), ended=ended)
+        return [
+            row[3]
+            for row in build_group_member_rows(list(nodes.values()), str(UUID(int=1)), "8.4.0")
+        ]
 
     assert listed({N3}) == [1, 3]
     assert listed({N2, N3}) == listed({N3}, ended=N2) == listed(set()) == [1, 2, 3]

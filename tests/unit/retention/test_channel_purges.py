@@ -9,7 +9,7 @@ import trio
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.protocols import Channel
-from kingbus.retention.purger import IDLE_CHECK_SECONDS, POLL_SECONDS
+from kingbus.retention.purger import DISK_POLL_SECONDS, IDLE_CHECK_SECONDS
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import decode
 from kingbus.state.relay_state import RelayState
@@ -41,8 +41,8 @@ class HeldChannel:
     def end_dumps_in_purged_files(self) -> None:
         pass
 
-    async def wait_beyond(self, visible: VisibleEnd, /) -> None:
-        await self.node.relay.wait_beyond(visible)
+    async def wait_for_new_events(self, visible: VisibleEnd, /) -> None:
+        await self.node.relay.wait_for_new_events(visible)
 
     async def description(self, _file: FileRow, /) -> bytes:
         await trio.lowlevel.checkpoint()
@@ -133,7 +133,7 @@ async def test_open_binlog_of_the_channel_that_fills_the_disk_reserve_is_not_pur
             assert rig.named.relay.state.purged != rig.named.relay.state.executed
         else:
             assert rig.node.state.files[-1].cut_position == 0
-        assert rig.purger.has_purged_all
+        assert rig.purger.has_nothing_left_to_purge
 
 
 async def test_a_channels_files_are_purged_according_to_its_own_replicas_only(
@@ -256,16 +256,16 @@ async def test_purging_files_after_an_open_file_that_fills_the_reserve_frees_no_
     may be at all, whatever files others hold behind it; not where a cut makes room."""
     rig = SharedLog(goes_on=True, size=5000)
     rig.reserve_for(73)
-    assert rig.row.first_index < rig.disk.usage().first_needed() <= rig.index_of(5)
+    assert rig.row.first_index < rig.disk.usage().first_needed() <= rig.get_needed_log_index(5)
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[4:])
-        assert rig.purger.has_purged_all
+        assert rig.purger.has_nothing_left_to_purge
         assert rig.row.cut_position == 0
     slow = SharedLog(goes_on=True)
     slow.reserve_for(73)
-    slow.node.held.command(Command(purge=Purge(first_index=slow.index_of(5))))
+    slow.node.held.command(Command(purge=Purge(first_index=slow.get_needed_log_index(5))))
     assert slow.first_needed() == slow.row.first_index
-    assert not slow.purger.has_purged_all
+    assert not slow.purger.has_nothing_left_to_purge
 
 
 async def test_growth_of_a_named_channel_triggers_a_disk_usage_check(autojump_clock) -> None:
@@ -276,7 +276,7 @@ async def test_growth_of_a_named_channel_triggers_a_disk_usage_check(autojump_cl
             await look(2 * IDLE_CHECK_SECONDS + 0.3)
             measured = rig.disk.measured
             rig.named.hold(binlog(number, range(4 * number - 3, 4 * number + 1)), size=1)
-            await look(POLL_SECONDS + 0.1)
+            await look(DISK_POLL_SECONDS + 0.1)
             assert rig.disk.measured > measured
 
 

@@ -3,12 +3,12 @@
 import pytest
 
 from kingbus.retention.replica_needs import (
-    REPLICAS_MAX,
+    TRACKED_REPLICAS_MAX,
     ReplicaNeeds,
     decode_needs,
     encode_needs,
 )
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 
 
 class Clock:
@@ -28,9 +28,9 @@ def test_the_most_recent_report_of_a_replica_wins() -> None:
     here = ReplicaNeeds(clock)
     here.see("a", 10)
     clock.now += 20
-    here.merge([Need(replica="a", index=5, seen_seconds_ago=30)])
+    here.merge([ReplicaRetentionNeed(replica="a", index=5, seen_seconds_ago=30)])
     assert indexes(here) == {"a": 10}
-    here.merge([Need(replica="a", index=15, seen_seconds_ago=3)])
+    here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=3)])
     assert indexes(here) == {"a": 15}
     assert here.all()[0].seen_seconds_ago == 3
 
@@ -44,7 +44,11 @@ def test_entries_from_other_nodes_keep_their_age() -> None:
         clock.now += 10
         there.merge(decode_needs(encode_needs(here.all())))
         here.merge(decode_needs(encode_needs(there.all())))
-    assert here.all() == there.all() == [Need(replica="a", index=10, seen_seconds_ago=50)]
+    assert (
+        here.all()
+        == there.all()
+        == [ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=50)]
+    )
 
 
 def test_a_replica_that_an_operator_forgets_is_forgotten_on_all_nodes() -> None:
@@ -58,7 +62,7 @@ def test_a_replica_that_an_operator_forgets_is_forgotten_on_all_nodes() -> None:
     here.merge(decode_needs(encode_needs(there.table())))
     there.merge(decode_needs(encode_needs(here.table())))
     assert here.all() == there.all() == []
-    here.merge([Need(replica="a", index=15, seen_seconds_ago=0, channel=3)])
+    here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=0, channel=3)])
     assert here.all() == [], "an earlier version does not know the mark"
     clock.now += 11
     there.see("a", 20, 3, "db7")
@@ -72,16 +76,24 @@ def test_a_refusal_is_known_everywhere_until_the_replica_is_back() -> None:
     there.see("a", 10)
     here.merge(there.all())
     clock.now += 3
-    here.record_departure(Need(replica="a", index=10, seen_seconds_ago=3.1, refusal="ahead"))
-    there.record_departure(Need(replica="a", index=10, seen_seconds_ago=3))
+    here.record_departure(
+        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=3.1, refusal="ahead")
+    )
+    there.record_departure(ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=3))
     there.merge(decode_needs(encode_needs(here.table())))
     here.merge(decode_needs([["a", 10, 1.0]]))  # an earlier version does not know the mark
     assert here.all()[0].refusal == there.all()[0].refusal == "ahead"
     clock.now += 11
     there.see("a", 20)
-    there.record_departure(Need(replica="a", index=10, seen_seconds_ago=4, refusal="ahead"))
+    there.record_departure(
+        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=4, refusal="ahead")
+    )
     here.merge(decode_needs(encode_needs(there.table())))
-    assert here.all() == there.all() == [Need(replica="a", index=20, seen_seconds_ago=0)]
+    assert (
+        here.all()
+        == there.all()
+        == [ReplicaRetentionNeed(replica="a", index=20, seen_seconds_ago=0)]
+    )
     assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].refusal == "other"
 
 
@@ -96,9 +108,9 @@ def test_replica_entries_expire_by_age_channel_removal_or_table_limit() -> None:
     table.forget(unseen_seconds=99, channels={0})
     assert indexes(table) == {"new": 2}
     clock.now += 1
-    for number in range(REPLICAS_MAX):
+    for number in range(TRACKED_REPLICAS_MAX):
         table.see(f"made-up-{number}", 2)
-    assert len(table.all()) == REPLICAS_MAX
+    assert len(table.all()) == TRACKED_REPLICAS_MAX
     assert "new" not in indexes(table)
 
 
@@ -109,9 +121,9 @@ def test_a_full_replica_table_still_keeps_the_replica_that_is_furthest_behind() 
     table.see("behind", 1)
     table.see("of another channel", 2, 5)
     clock.now += 1
-    for number in range(3 * REPLICAS_MAX):
+    for number in range(3 * TRACKED_REPLICAS_MAX):
         table.see(f"replica-{number}", 3)
-    assert len(table.all()) == REPLICAS_MAX
+    assert len(table.all()) == TRACKED_REPLICAS_MAX
     assert {"behind": 1, "of another channel": 2}.items() <= indexes(table).items()
 
 
@@ -129,7 +141,7 @@ def test_one_invalid_entry_does_not_discard_the_other_entries(
     wrong: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise members would forget all replicas because of one. It is logged."""
-    table = encode_needs([Need(replica="fine", index=7, seen_seconds_ago=1.0)])
+    table = encode_needs([ReplicaRetentionNeed(replica="fine", index=7, seen_seconds_ago=1.0)])
     assert [each.replica for each in decode_needs([wrong, *table])] == ["fine"]
     assert "malformed entries" in caplog.text
 

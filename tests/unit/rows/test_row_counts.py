@@ -8,7 +8,7 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.payload import PayloadReader
-from kingbus.binlog.table_map import uncompressed
+from kingbus.binlog.table_map import decompress_mariadb_data
 from kingbus.rows.row_counts import MANY, TableRows
 from tests.support.changes import DELETE_ROWS, TABLE_MAP, UPDATE_ROWS, WRITE_ROWS
 
@@ -97,4 +97,4 @@ def test_truncated_payload_or_row_event_raises_malformed_event_error() -> None:
     with pytest.raises(MalformedEventError, match="shorter than its content"):
         list(PayloadReader().take(event))
     with pytest.raises(MalformedEventError, match="shorter than its content"):
-        uncompressed(b"", 0, bytes_max=100)
+        decompress_mariadb_data(b"", 0, bytes_max=100)

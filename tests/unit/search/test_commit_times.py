@@ -7,10 +7,10 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.search import moments
-from kingbus.search.ends import find_moment
-from kingbus.search.whole_log import whole_log
+from kingbus.search.ends import find_end_at_time
+from kingbus.search.whole_log import open_log_with_archive
 from tests.support.archived_node import ArchivedNode
 from tests.support.recovery.searches import found, numbers
 from tests.support.relay_logs import GTID, QUERY, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of
@@ -72,9 +72,9 @@ class Log:
         self.node.batch(self.file, packets_of(self.file.events[self._sent :]))
         self._sent = len(self.file.events)
 
-    async def end(self, until: float, log: Readable | None = None) -> tuple[int, list[str]]:
+    async def end(self, until: float, log: ReadableBinlog | None = None) -> tuple[int, list[str]]:
         """How many transactions are before the end, and the options that its doubt names."""
-        end = await find_moment(log or self.node.relay, START + until)
+        end = await find_end_at_time(log or self.node.relay, START + until)
         options = re.findall(r"`--(\w+) [^`]*:(\d+)`", end.doubt)
         assert bool(options) == bool(end.doubt)
         return end.end.executed.count(), [" ".join(each) for each in options]
@@ -97,7 +97,7 @@ async def test_end_time_on_a_lagging_source_uses_its_own_commit_times_and_warns(
     for here, there in ((10.1, 10), (60, 20), (61, 25), (62, 40)):
         log.add(here, original=there)
     assert await log.end(30) == (1, ["after 3", "before 2"])
-    doubt = (await find_moment(log.node.relay, START + 30)).doubt
+    doubt = (await find_end_at_time(log.node.relay, START + 30)).doubt
     assert re.search(r"after \S+:1 \(.*22:13:30.*before \S+:2 \(.*22:14:20.*22:13:40", doubt)
     assert await log.end(70) == (4, ["after 4"]), "more of that time may be on its way"
 
@@ -179,7 +179,10 @@ async def test_time_search_bounds_an_archived_binlog_by_its_last_receive_time() 
     archived = ArchivedNode(log.node)
     await archived.archive_all()
     archived.purge(1)
-    assert await log.end(35, await whole_log(log.node.relay, archived.archiver)) == (2, [])
+    assert await log.end(35, await open_log_with_archive(log.node.relay, archived.archiver)) == (
+        2,
+        [],
+    )
 
 
 @given(

@@ -8,14 +8,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import key_of
+from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.relay.log_end import LogEnd
 from kingbus.search import moments
-from kingbus.search.criteria import Found
-from kingbus.search.ends import EndError, find_end, find_moment
-from kingbus.search.question import Question
+from kingbus.search.criteria import FoundTransaction
+from kingbus.search.ends import LogEndNotFoundError, find_end_at_time, find_recovery_end
+from kingbus.search.question import SearchRequest
 from kingbus.search.search import Search
-from kingbus.search.whole_log import whole_log
+from kingbus.search.whole_log import open_log_with_archive
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import GTID, QUERY, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode
@@ -93,20 +93,22 @@ def test_every_end_is_right_after_a_transaction(
         await archived.archive_all()
         if purged and purged < len(files):
             archived.purge(purged)
-        for log in (node.relay, await whole_log(node.relay, archived.archiver)):
+        for log in (node.relay, await open_log_with_archive(node.relay, archived.archiver)):
             if log is node.relay and log.state.purged:
                 continue
-            assert told(await find_end(log, after=gtids(f"a:{number}"))) == expected(files, number)
+            assert told(await find_recovery_end(log, after=gtids(f"a:{number}"))) == expected(
+                files, number
+            )
             if number > 1:
-                end = await find_end(log, before=gtids(f"a:{number}"))
+                end = await find_recovery_end(log, before=gtids(f"a:{number}"))
                 assert told(end) == expected(files, number - 1)
             if by_then:
-                end = await find_end(log, until=START + limit / 1e6)
+                end = await find_recovery_end(log, until=START + limit / 1e6)
                 assert told(end) == expected(files, by_then)
                 assert end.time == START
             else:
-                with pytest.raises(EndError, match="before the oldest transaction"):
-                    await find_end(log, until=START + limit / 1e6)
+                with pytest.raises(LogEndNotFoundError, match="before the oldest transaction"):
+                    await find_recovery_end(log, until=START + limit / 1e6)
 
     with pytest.MonkeyPatch.context() as patch:
         small_chunks(patch, 300)
@@ -117,8 +119,8 @@ def test_every_end_is_right_after_a_transaction(
 async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> None:
     """Each with a reason of its own."""
     node = RelayNode()
-    with pytest.raises(EndError, match="no transactions yet"):
-        await find_end(node.relay, until=START)
+    with pytest.raises(LogEndNotFoundError, match="no transactions yet"):
+        await find_recovery_end(node.relay, until=START)
     node.session(start_set=gtids("a:1-3"))
     file = BinlogFile("binlog.000001", UUID_A, gtids("a:1-3"), time=START)
     file.transaction(4)
@@ -131,14 +133,14 @@ async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> 
         (gtids("a:4-5"), "not the GTID of one transaction"),
         (GtidSet(), "not the GTID of one transaction"),
     ):
-        with pytest.raises(EndError, match=why):
-            await find_end(node.relay, after=wanted)
-    with pytest.raises(EndError, match="nothing before"):
-        await find_end(node.relay, before=gtids("a:4"))
-    with pytest.raises(EndError, match="in the future"):
-        await find_end(node.relay, until=1 << 40)
-    with pytest.raises(EndError, match="before the oldest"):
-        await find_end(node.relay, until=START - 100)
+        with pytest.raises(LogEndNotFoundError, match=why):
+            await find_recovery_end(node.relay, after=wanted)
+    with pytest.raises(LogEndNotFoundError, match="nothing before"):
+        await find_recovery_end(node.relay, before=gtids("a:4"))
+    with pytest.raises(LogEndNotFoundError, match="in the future"):
+        await find_recovery_end(node.relay, until=1 << 40)
+    with pytest.raises(LogEndNotFoundError, match="before the oldest"):
+        await find_recovery_end(node.relay, until=START - 100)
 
 
 async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
@@ -150,7 +152,7 @@ async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
         file.time = START + second - 1
         file.transaction(number)
     node.hold(file, size=3)
-    end = await find_end(node.relay, until=START + 25)
+    end = await find_recovery_end(node.relay, until=START + 25)
     assert told(end) == expected([file], 2)
     assert end.time == START + 20
 
@@ -158,21 +160,21 @@ async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
 async def test_mariadb_gtid_as_recovery_end_point_selects_a_single_transaction() -> None:
     """As a set it would include all before it."""
     node = RelayNode()
-    file = BinlogFile("binlog.000001", key_of(0, 5), GtidSet(), time=START)
+    file = BinlogFile("binlog.000001", make_domain_server_key(0, 5), GtidSet(), time=START)
     for number in range(1, 6):
         file.transaction(number)
     node.hold(file, size=3)
-    end = await find_end(node.relay, after=GtidSet.parse("0-5-3"))
+    end = await find_recovery_end(node.relay, after=GtidSet.parse("0-5-3"))
     assert end.executed == GtidSet.parse("0-5-3")
-    assert end == await find_end(node.relay, before=GtidSet.parse("0-5-4"))
-    with pytest.raises(EndError, match="0-5-6 is not in the log"):
-        await find_end(node.relay, after=GtidSet.parse("0-5-6"))
+    assert end == await find_recovery_end(node.relay, before=GtidSet.parse("0-5-4"))
+    with pytest.raises(LogEndNotFoundError, match="0-5-6 is not in the log"):
+        await find_recovery_end(node.relay, after=GtidSet.parse("0-5-6"))
     (found,) = await _found(node, "0-5-3")
     assert found.gtid == "0-5-3"
 
 
-async def _found(node: RelayNode, text: str) -> Sequence[Found]:
-    question = Question({"gtid": text}, limit=10)
+async def _found(node: RelayNode, text: str) -> Sequence[FoundTransaction]:
+    question = SearchRequest({"gtid": text}, limit=10)
     return await Search(node.relay, question.criteria, limit=10).step() or ()
 
 
@@ -185,7 +187,7 @@ async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
     file.transaction(2)
     node.session()
     node.batch(file, packets_of(file.events)[: whole + 2])
-    end = await find_end(node.relay, until=START + 1000)
+    end = await find_recovery_end(node.relay, until=START + 1000)
     assert told(end) == expected([file], 1)
 
 
@@ -206,9 +208,9 @@ async def test_an_end_time_is_certain_once_no_earlier_transaction_can_still_arri
     """With transactions in the seconds 10 and 20. Otherwise it says up to when it would be."""
     node = RelayNode()
     node.hold(*files_of([10_000_000, 20_000_000]))
-    found = await find_moment(
+    found = await find_end_at_time(
         node.relay, START + until, received_until=None if quiet is None else START + quiet
     )
-    assert told(found.end) == told(await find_end(node.relay, until=START + until))
+    assert told(found.end) == told(await find_recovery_end(node.relay, until=START + until))
     assert found.certain == (received_until is None)
     assert found.received_until == (None if received_until is None else START + received_until)

@@ -6,14 +6,14 @@ import zlib
 import pytest
 import zstandard
 
-from kingbus.archive.chunks import CHUNK_BYTES, pack, unpack
+from kingbus.archive.chunks import CHUNK_BYTES, decompress_chunk, pack
 from kingbus.archive.errors import DamagedError
 from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.payload import PayloadReader, is_whole
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, uncompressed
-from kingbus.search.criteria import Criteria
-from kingbus.search.descriptions import Description, TableMapCache
+from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, decompress_mariadb_data
+from kingbus.search.criteria import SearchCriteria
+from kingbus.search.descriptions import TableMapCache, TransactionSummary
 from tests.support.binlog.row_events import event
 from tests.support.changes import WRITE_ROWS, compressed_transaction
 
@@ -57,7 +57,7 @@ def test_compressed_transaction_larger_than_its_declared_size_raises() -> None:
 
 
 def test_a_search_reports_transactions_that_it_cannot_read() -> None:
-    description = Description(TableMapCache(), Criteria(kind="delete"))
+    description = TransactionSummary(TableMapCache(), SearchCriteria(kind="delete"))
     description.take(compressed_transaction(b"no zstd frame", 50))
     assert description.matches
     assert description.rows() is None
@@ -65,12 +65,12 @@ def test_a_search_reports_transactions_that_it_cannot_read() -> None:
 
 def test_only_the_head_of_a_large_statement_is_decompressed() -> None:
     packed = b"\x84" + (1 << 30).to_bytes(4) + zlib.compress(bytes(1000))
-    assert len(uncompressed(packed, 0, bytes_max=UNPACKED_BYTES_MAX, head=10)) <= 11
+    assert len(decompress_mariadb_data(packed, 0, bytes_max=UNPACKED_BYTES_MAX, head=10)) <= 11
     with pytest.raises(MalformedEventError, match="too many to be decompressed"):
-        uncompressed(packed, 0, bytes_max=UNPACKED_BYTES_MAX)
+        decompress_mariadb_data(packed, 0, bytes_max=UNPACKED_BYTES_MAX)
 
 
 def test_archive_chunk_declaring_a_larger_size_than_expected_is_not_decompressed() -> None:
     stored = pack(bytes(CHUNK_BYTES + 1), "zstd")
     with pytest.raises(DamagedError, match=f"has {CHUNK_BYTES + 1} bytes instead of 5"):
-        unpack(stored[:20], "zstd", 5)
+        decompress_chunk(stored[:20], "zstd", 5)

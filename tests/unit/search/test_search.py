@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from kingbus.relay import walk
 from kingbus.search import moments, scanner
-from kingbus.search.criteria import Criteria, Found
-from kingbus.search.ends import EndError
-from kingbus.search.question import Question
-from kingbus.search.search import Search, find_beside
-from kingbus.search.whole_log import whole_log
+from kingbus.search.criteria import FoundTransaction, SearchCriteria
+from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.question import SearchRequest
+from kingbus.search.search import Search, find_transactions_around
+from kingbus.search.whole_log import open_log_with_archive
 from kingbus.statements.statement import Table
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.changes import START, Change, change, load, run
@@ -84,7 +84,7 @@ async def test_search_follows_a_table_through_renames(
     archived = ArchivedNode(node)
     await archived.archive_all()
     archived.purge(1)
-    log = await whole_log(node.relay, archived.archiver)
+    log = await open_log_with_archive(node.relay, archived.archiver)
     answer = await found(log, tables=(Table("shop", name),), since=since and since * 1_000_000)
     assert numbers(answer) == wanted
 
@@ -101,11 +101,11 @@ async def test_a_damaged_later_file_does_not_fail_a_search(renamed: str, warns: 
     archived = ArchivedNode(node)
     await archived.archive_all()
     archived.purge(2)
-    log = await whole_log(node.relay, archived.archiver)
+    log = await open_log_with_archive(node.relay, archived.archiver)
     for key, data in archived.store.objects.items():
         archived.store.objects[key] = data.replace(b"RENAME", b"BROKEN")
-    criteria = Criteria(tables=(ORDERS,), gtids=gtids("a:1"))
-    search, every = Search(log, criteria, limit=9, follows_renames=True), list[Found]()
+    criteria = SearchCriteria(tables=(ORDERS,), gtids=gtids("a:1"))
+    search, every = Search(log, criteria, limit=9, follows_renames=True), list[FoundTransaction]()
     while (part := await search.step()) is not None:
         every += part
     assert (numbers(every), bool(search.unread)) == ([1], warns)
@@ -190,7 +190,7 @@ def test_exactly_the_matching_transactions_are_found(
     async def check() -> None:
         archived = ArchivedNode(node)
         await archived.archive_all()
-        for log in (node.relay, await whole_log(node.relay, archived.archiver)):
+        for log in (node.relay, await open_log_with_archive(node.relay, archived.archiver)):
             if len(files) > 1 and log is not node.relay:
                 archived.purge(len(files) - 1)
             answer = await found(log, tables=tuple(tables), kind=kind)
@@ -235,7 +235,7 @@ async def test_a_search_filters_by_an_inclusive_time_range_or_a_gtid_set(node: R
     wanted = gtids("a:3:9-10:20:99,b:1-5")
     assert numbers(await found(node.relay, gtids=wanted)) == [3, 9, 10, 20]
     assert not await found(node.relay, gtids=gtids("b:1"))
-    looking = Search(node.relay, Criteria(gtids=gtids("a:9")), limit=9)
+    looking = Search(node.relay, SearchCriteria(gtids=gtids("a:9")), limit=9)
     await looking.step()
     assert looking.progress.size < 5000
 
@@ -261,20 +261,20 @@ async def test_the_transactions_just_before_and_after_a_given_time_are_found(
 ) -> None:
     """The last one up to it, and the first one after it, in whichever file."""
     for second in range(1, 22):
-        before, after = await find_beside(node.relay, (START + second) * 1_000_000 + 5)
+        before, after = await find_transactions_around(node.relay, (START + second) * 1_000_000 + 5)
         assert before is not None
         assert numbers([before]) == [min(second, 20)]
         assert numbers([after] if after else []) == ([second + 1] if second < 20 else [])
-    with pytest.raises(EndError, match="before the oldest transaction"):
-        await find_beside(node.relay, START * 1_000_000)
+    with pytest.raises(LogEndNotFoundError, match="before the oldest transaction"):
+        await find_transactions_around(node.relay, START * 1_000_000)
 
 
 async def test_transactions_that_arrive_during_a_search_are_not_included(node: RelayNode) -> None:
-    looking = Search(node.relay, Criteria(), limit=1000)
+    looking = Search(node.relay, SearchCriteria(), limit=1000)
     file = new_file(6, 20)
     change(file, 21, [("insert", "shop.orders", 1)])
     node.hold(file)
-    every: list[Found] = []
+    every: list[FoundTransaction] = []
     while (part := await looking.step()) is not None:
         every += part
     assert numbers(every) == list(range(1, 21))
@@ -305,12 +305,17 @@ async def test_tables_are_found_by_wildcards_and_exclusions(
     run(file, 7, "DROP DATABASE crm")
     run(file, 8, "DROP DATABASE shop")
     node.hold(file, size=3)
-    criteria = Question({"table": text, "kind": kind}, limit=9).criteria
-    search, every = Search(node.relay, criteria, limit=9, follows_renames=True), list[Found]()
+    criteria = SearchRequest({"table": text, "kind": kind}, limit=9).criteria
+    search, every = (
+        Search(node.relay, criteria, limit=9, follows_renames=True),
+        list[FoundTransaction](),
+    )
     while (part := await search.step()) is not None:
         every += part
     assert numbers(every) == wanted
 
 
 def test_single_table_name_starting_with_an_exclamation_mark_is_not_an_exclusion() -> None:
-    assert Question({"table": "!a.b"}, limit=1).criteria == Criteria(tables=(Table("!a", "b"),))
+    assert SearchRequest({"table": "!a.b"}, limit=1).criteria == SearchCriteria(
+        tables=(Table("!a", "b"),)
+    )

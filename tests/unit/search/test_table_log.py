@@ -6,7 +6,7 @@ import trio
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.search.table_log import Part, read_table_log
+from kingbus.search.table_log import BinlogChunk, read_table_transactions
 from kingbus.statements.statement import Table
 from tests.support.changes import change, run
 from tests.support.recovery.searches import found, new_file, numbers
@@ -40,11 +40,11 @@ def test_whole_transactions_from_the_position_on(
     position = file.events[starts[min(skipped, len(owns))] - 1].end
     sent = bytearray()
 
-    async def take(part: Part) -> None:
+    async def take(part: BinlogChunk) -> None:
         sent.extend(part.data)
 
     async def read() -> None:
-        await read_table_log(node.relay, node.relay.state.files[0], position, [OWN], take)
+        await read_table_transactions(node.relay, node.relay.state.files[0], position, [OWN], take)
         own = [number for number, is_own in enumerate(owns, 1) if is_own]
         assert numbers(await found(node.relay, tables=(OWN,), kind="insert")) == own
 
@@ -64,8 +64,8 @@ def test_table_filtered_log_keeps_statements_that_name_other_tables() -> None:
     node.hold(file)
     sent = bytearray()
 
-    async def take(part: Part) -> None:
+    async def take(part: BinlogChunk) -> None:
         sent.extend(part.data)
 
-    trio.run(read_table_log, node.relay, node.relay.state.files[0], position, [OWN], take)
+    trio.run(read_table_transactions, node.relay, node.relay.state.files[0], position, [OWN], take)
     assert b"DELETE FROM a_view" in sent

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from kingbus.archive.errors import StoreError
-from kingbus.search.criteria import Criteria
+from kingbus.search.criteria import SearchCriteria
 from kingbus.search.search import Search
-from kingbus.search.whole_log import RETRY_FOR_SECONDS, whole_log
+from kingbus.search.whole_log import STORE_RETRY_TOTAL_SECONDS, open_log_with_archive
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
@@ -23,8 +23,8 @@ async def ready() -> ArchivedNode:
 
 async def search_of(node: ArchivedNode, answer_seconds: float = math.inf) -> Search:
     """By default without a limit, to which the clock would jump while a thread reads."""
-    log = await whole_log(node.node.relay, node.archiver, answer_seconds=answer_seconds)
-    return Search(log, Criteria(), limit=1000)
+    log = await open_log_with_archive(node.node.relay, node.archiver, answer_seconds=answer_seconds)
+    return Search(log, SearchCriteria(), limit=1000)
 
 
 async def test_search_raises_when_the_archive_store_hangs(
@@ -50,7 +50,7 @@ async def test_search_retries_and_completes_after_a_brief_archive_store_outage(
     async with trio.open_nursery() as nursery:
 
         async def come_back() -> None:
-            await trio.sleep(RETRY_FOR_SECONDS / 2)
+            await trio.sleep(STORE_RETRY_TOTAL_SECONDS / 2)
             node.store.calls_left = 1 << 30
 
         nursery.start_soon(come_back)

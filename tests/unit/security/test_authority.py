@@ -6,7 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.security.authority import GENERATIONS_AHEAD, MEMBER, Authority, Identity, trusted
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    TRUSTED_FUTURE_GENERATIONS,
+    Authority,
+    Identity,
+    trusted_authorities_pem,
+)
 from kingbus.security.secrets import ClusterSecret
 
 NOW = datetime.now(UTC)
@@ -23,7 +29,7 @@ def context(
     now: datetime = NOW,
 ) -> ssl.SSLContext:
     """Of a member that shows its own certificate and wants one of the other."""
-    who = Identity(cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER)
+    who = Identity(cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER_ROLE)
     issued = Authority.of(secret, generation).issue(who, now)
     file = directory / f"{server}.pem"
     file.write_text(issued.key.reveal() + issued.certificate)
@@ -32,7 +38,7 @@ def context(
     made.verify_mode = ssl.CERT_REQUIRED
     made.verify_flags |= ssl.VERIFY_X509_STRICT
     made.load_cert_chain(file)
-    made.load_verify_locations(cadata=trusted(secret, trusts_from or generation))
+    made.load_verify_locations(cadata=trusted_authorities_pem(secret, trusts_from or generation))
     return made
 
 
@@ -59,7 +65,7 @@ def test_both_members_see_the_peers_id_cluster_and_role(tmp_path: Path) -> None:
     """Both ends see the other's id, cluster and role."""
     seen = identities(context(tmp_path, OURS, server=False), context(tmp_path, OURS, server=True))
     assert [each.member_id for each in seen] == [0xA, 0xB]
-    assert {(each.cluster_id, each.role) for each in seen} == {(0xC, MEMBER)}
+    assert {(each.cluster_id, each.role) for each in seen} == {(0xC, MEMBER_ROLE)}
 
 
 def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Path) -> None:
@@ -71,7 +77,9 @@ def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Pa
 
 def test_future_ca_generations_are_trusted_and_past_generations_are_not(tmp_path: Path) -> None:
     """So a change needs no moment at which all members do the same."""
-    ahead = context(tmp_path, OURS, server=False, generation=1 + GENERATIONS_AHEAD, trusts_from=1)
+    ahead = context(
+        tmp_path, OURS, server=False, generation=1 + TRUSTED_FUTURE_GENERATIONS, trusts_from=1
+    )
     identities(ahead, context(tmp_path, OURS, server=True))
     behind = context(tmp_path, OURS, server=False)
     with pytest.raises(ssl.SSLError):

@@ -14,7 +14,7 @@ from kingbus.security.certificate_files import (
     CertificateError,
     read_authorities,
     read_authorities_of_clients,
-    read_pair,
+    read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import ReloadedFiles
 from tests.support.certificates import certificate
@@ -58,7 +58,7 @@ def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path)
     """It is used, because OpenSSL decides, but nothing is known about it."""
     cert, key = issue(tmp_path)
     cert.write_text(only_for_openssl(cert.read_text()))
-    pair = read_pair(cert, key)
+    pair = read_certificate_and_key(cert, key)
     assert (pair.chain, pair.expires, pair.outdated(datetime.now(UTC))) == ((), None, "")
 
 
@@ -82,7 +82,7 @@ def test_the_error_for_an_unusable_file_names_the_file_and_the_cause(
     files = dict(zip(("cert", "key"), issue(tmp_path), strict=True))
     spoil(files[part])
     with pytest.raises(CertificateError, match=cause) as caught:
-        read_pair(**files)
+        read_certificate_and_key(**files)
     assert str(files[part]) in str(caught.value)
     assert caught.value.part in {part, ""}
 
@@ -97,7 +97,7 @@ def test_swapped_mismatched_or_encrypted_certificate_files_get_specific_errors(
 
     def told(cert: Path, key: Path) -> str:
         with pytest.raises(CertificateError) as caught:
-            read_pair(cert, key)
+            read_certificate_and_key(cert, key)
         return str(caught.value)
 
     assert told(key, cert) == f"{key} holds the key and {cert} the certificate: swap them"
@@ -107,7 +107,10 @@ def test_swapped_mismatched_or_encrypted_certificate_files_get_specific_errors(
     chain = tmp_path / "chain.pem"
     chain.write_text(other_cert.read_text() + cert.read_text())
     assert told(chain, key) == f"{chain}: the certificate of {key} must come first"
-    assert read_pair(chain, other_key).fingerprint == read_pair(other_cert, other_key).fingerprint
+    assert (
+        read_certificate_and_key(chain, other_key).fingerprint
+        == read_certificate_and_key(other_cert, other_key).fingerprint
+    )
     der(cert)
     assert "is binary (DER or PKCS #12), not PEM" in told(cert, key)
     with pytest.raises(CertificateError, match="holds a private key, not a certificate"):
@@ -132,11 +135,13 @@ def test_invalid_dates_and_mismatched_hosts_of_a_certificate_are_reported(tmp_pa
     """They are told, with the file; an expired authority too."""
     now = datetime.now(UTC)
     old, coming = issue(tmp_path, shift=EXPIRED), issue(tmp_path, shift=NOT_YET_VALID, name="new")
-    assert read_pair(*old).outdated(now).startswith(f"{old[0]} expired on 20")
-    assert "is not valid before 20" in read_pair(*coming).outdated(now)
+    assert read_certificate_and_key(*old).outdated(now).startswith(f"{old[0]} expired on 20")
+    assert "is not valid before 20" in read_certificate_and_key(*coming).outdated(now)
     assert read_authorities(old[0]).outdated(now).startswith(f"{old[0]} expired on 20")
 
-    pair = read_pair(*issue(tmp_path, names=["n1.example", "*.kb.example"], name="named"))
+    pair = read_certificate_and_key(
+        *issue(tmp_path, names=["n1.example", "*.kb.example"], name="named")
+    )
     assert pair.outdated(now) == ""
     for fits in ("n1.example", "N1.EXAMPLE", "x.kb.example"):
         pair.check_host(fits)
@@ -169,7 +174,9 @@ def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
 def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path: Path) -> None:
     """The old certificate stays until there is a whole new pair that is valid."""
     cert, key = issue(tmp_path)
-    kept = ReloadedFiles("tls.server", (cert, key), lambda: read_pair(cert, key), _outdated)
+    kept = ReloadedFiles(
+        "tls.server", (cert, key), lambda: read_certificate_and_key(cert, key), _outdated
+    )
     first = kept.value.fingerprint
     assert not kept.refresh()
 

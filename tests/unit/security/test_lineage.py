@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from kingbus.daemon.tls.admin_tls import general_name
+from kingbus.daemon.tls.admin_tls import to_subject_alt_name
 from kingbus.security.authority import (
     API,
     Authority,
@@ -16,8 +16,8 @@ from kingbus.security.authority import (
     Identity,
     Lineage,
     Trust,
-    is_or_follows,
-    trusted,
+    is_pinned_ca_or_successor,
+    trusted_authorities_pem,
 )
 from kingbus.security.certificate_files import load_pem
 from kingbus.security.secrets import ClusterSecret
@@ -26,7 +26,7 @@ from tests.support.issued import issue_to_client
 FIRST, SECOND = ClusterSecret.of(b"1" * 32), ClusterSecret.of(b"2" * 32)
 STEPS = [Authority.of(FIRST), Authority.of(FIRST, 7), Authority.of(SECOND), Authority.of(SECOND, 2)]
 """The generation has changed some times, then the key, then the generation again."""
-FORMER = tuple(before.followed_by(after) for before, after in itertools.pairwise(STEPS))
+FORMER = tuple(before.concatenate_layout(after) for before, after in itertools.pairwise(STEPS))
 NOW = Lineage(trust=Trust(secret=SECOND, generation=2), former=FORMER[::-1])
 
 
@@ -51,7 +51,7 @@ def shakes_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
 def admin_api() -> ssl.SSLContext:
     """As `AdminTls` makes it."""
     who = Identity(cluster_id=1, member_id=2, role=API)
-    names = [general_name("localhost")]
+    names = [to_subject_alt_name("localhost")]
     issued = NOW.trust.authority.issue(who, datetime.now(UTC), hosts=names)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_pem(context, (issued.certificate + NOW.chain()).encode(), issued.key.reveal().encode())
@@ -67,14 +67,14 @@ def test_clients_that_trust_an_earlier_ca_can_still_connect(authority: Authority
 
 
 def test_client_trusting_another_clusters_ca_fails_the_handshake() -> None:
-    other = trusted(ClusterSecret.of(b"3" * 32), 1)
+    other = trusted_authorities_pem(ClusterSecret.of(b"3" * 32), 1)
     assert not shakes_hands(ssl.create_default_context(cadata=other), admin_api())
 
 
 def test_client_certificate_from_the_previous_ca_is_accepted_after_rotation(tmp_path: Path) -> None:
     """A certificate of the authority before the present one counts, and none that is older."""
     server = admin_api()
-    server.load_verify_locations(cadata=NOW.of_clients())
+    server.load_verify_locations(cadata=NOW.client_authorities_pem())
     server.verify_mode = ssl.CERT_REQUIRED
     found = []
     for authority in STEPS:
@@ -88,12 +88,14 @@ def test_the_fingerprint_of_an_earlier_ca_matches_only_its_successors() -> None:
     """It stands for what has followed it, and only for that."""
     present = x509.load_pem_x509_certificate(NOW.trust.authority.certificate().encode())
     for authority in STEPS:
-        assert is_or_follows(present, NOW.former, authority.fingerprint)
+        assert is_pinned_ca_or_successor(present, NOW.former, authority.fingerprint)
     first = STEPS[0].fingerprint
-    assert not is_or_follows(present, (), first)
-    assert not is_or_follows(present, NOW.former[1:], first)
-    assert not is_or_follows(present, NOW.former, "ab" * 32)
-    assert not is_or_follows(present, (FormerAuthority(certificate=b"", successor=b""),), first)
+    assert not is_pinned_ca_or_successor(present, (), first)
+    assert not is_pinned_ca_or_successor(present, NOW.former[1:], first)
+    assert not is_pinned_ca_or_successor(present, NOW.former, "ab" * 32)
+    assert not is_pinned_ca_or_successor(
+        present, (FormerAuthority(certificate=b"", successor=b""),), first
+    )
 
 
 def test_a_members_certificate_cannot_act_as_a_ca() -> None:
@@ -106,4 +108,4 @@ def test_a_members_certificate_cannot_act_as_a_ca() -> None:
         successor=ssl.PEM_cert_to_DER_cert(leaf),
     )
     own = x509.load_pem_x509_certificate(thief.certificate().encode())
-    assert not is_or_follows(own, (forged,), known.fingerprint)
+    assert not is_pinned_ca_or_successor(own, (forged,), known.fingerprint)

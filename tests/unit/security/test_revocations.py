@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.security.requirement import PLAIN, ConnectionTls
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 from kingbus.security.revocations import CLOCK_TOLERANCE_SECONDS, Revocations
 
 NOW = 1_800_000_000
@@ -21,10 +21,10 @@ def shown(
     [
         (shown(NOW - 10), True),
         (shown(NOW + CLOCK_TOLERANCE_SECONDS), True),
-        (shown(REVOKED.next_issue("app")), False),
+        (shown(REVOKED.earliest_valid_issue_time("app")), False),
         (shown(NOW - 10, name="other"), False),
         (shown(NOW - 10, issuer="/CN=our own CA"), False),
-        (PLAIN, False),
+        (NO_TLS_CONNECTION, False),
     ],
 )
 def test_revoking_a_name_covers_earlier_certificates_but_not_later_certificates(

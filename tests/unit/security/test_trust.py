@@ -7,11 +7,17 @@ import pytest
 from cryptography import x509
 
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import GENERATIONS_AHEAD, MEMBER, Authority, Identity, Trust
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    TRUSTED_FUTURE_GENERATIONS,
+    Authority,
+    Identity,
+    Trust,
+)
 from kingbus.security.secrets import ClusterSecret
 
 PRESENT, NEXT = ClusterSecret.generate(), ClusterSecret.generate()
-SOMEBODY = Identity(cluster_id=1, member_id=2, role=MEMBER)
+SOMEBODY = Identity(cluster_id=1, member_id=2, role=MEMBER_ROLE)
 
 
 def shown_by(secret: ClusterSecret, generation: int) -> bytes:
@@ -20,15 +26,15 @@ def shown_by(secret: ClusterSecret, generation: int) -> bytes:
     return ssl.PEM_cert_to_DER_cert(issued.certificate)
 
 
-@pytest.mark.parametrize("generation", [3, 3 + GENERATIONS_AHEAD, 50])
+@pytest.mark.parametrize("generation", [3, 3 + TRUSTED_FUTURE_GENERATIONS, 50])
 def test_returning_member_adopts_the_ca_generation_or_key_shown_by_peers(generation: int) -> None:
     """By what they show, within a generation or to the next key."""
     trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
-    assert trust.after_seeing(shown_by(PRESENT, generation)) == Trust(
+    assert trust.updated_from_certificate(shown_by(PRESENT, generation)) == Trust(
         secret=PRESENT, generation=generation, next_secret=NEXT
     )
-    assert trust.after_seeing(shown_by(NEXT, 1)) == Trust(secret=NEXT)
-    assert trust.after_seeing(shown_by(ClusterSecret.generate(), 3)) == trust
+    assert trust.updated_from_certificate(shown_by(NEXT, 1)) == Trust(secret=NEXT)
+    assert trust.updated_from_certificate(shown_by(ClusterSecret.generate(), 3)) == trust
 
 
 def test_trust_bundle_excludes_earlier_ca_generations() -> None:
@@ -48,7 +54,7 @@ def test_trust_bundle_excludes_earlier_ca_generations() -> None:
 
 def test_the_former_key_is_accepted_until_every_member_has_the_next_key() -> None:
     """Whatever this member has already: one that is away has only the former."""
-    both = PRESENT.followed_by(NEXT)
+    both = PRESENT.concatenate_layout(NEXT)
     during = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
     begun = ClusterKey(key_id=NEXT.key_id, former_id=PRESENT.key_id, generation=3)
     before = ClusterKey(key_id=PRESENT.key_id, generation=3)

@@ -15,7 +15,11 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.wire.clear_login import Demand, PasswordWithheldError, check_demand
+from kingbus.servers.wire.clear_login import (
+    PasswordDemand,
+    PasswordWithheldError,
+    check_password_may_be_sent,
+)
 from tests.support.password_asker import PasswordAsker, greeting_of
 from tests.support.password_collector import WAYS, PasswordCollector
 
@@ -144,11 +148,11 @@ async def test_plaintext_password_is_sent_only_to_a_trusted_server(way: str, tls
         assert server.has("sesame") == (is_trusted and (tls or "sha2" in way))
 
 
-@pytest.mark.parametrize("demand", Demand)
+@pytest.mark.parametrize("demand", PasswordDemand)
 def test_verify_ca_tls_permits_plaintext_password_auth_to_an_untrusted_server(
-    demand: Demand,
+    demand: PasswordDemand,
 ) -> None:
-    check_demand(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
+    check_password_may_be_sent(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
 
 
 async def test_nothing_is_sent_after_a_partly_sent_packet() -> None:

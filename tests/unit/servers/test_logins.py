@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import open_connection
+from kingbus.servers.client import open_mysql_connection
 from kingbus.servers.errors import SourceRefusedError
 from tests.support.password_asker import PasswordAsker
 
@@ -19,7 +19,7 @@ async def test_the_password_is_not_sent_in_clear_text(plugin: str) -> None:
         async with trio.open_nursery() as nursery:
             address = await nursery.start(asker.run)
             log_in = partial(
-                open_connection,
+                open_mysql_connection,
                 address,
                 user="root",
                 password=Secret("sesame"),

@@ -7,7 +7,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from kingbus.servers.errors import SourceRefusedError
-from kingbus.servers.wire.parsec import response
+from kingbus.servers.wire.parsec import compute_parsec_response
 
 SALT = bytes(range(18))
 THEIRS, OWN = b"t" * 32, b"o" * 32
@@ -19,15 +19,17 @@ def test_parsec_signature_verifies_with_the_servers_stored_public_key(doublings)
     key = hashlib.pbkdf2_hmac("sha512", b"secret", SALT, 1024 * 2**doublings, 32)
     kept = Ed25519PrivateKey.from_private_bytes(key).public_key()
     salt = bytes((ord("P"), doublings)) + SALT
-    answer = response(b"secret", salt, theirs=THEIRS, own=OWN)
+    answer = compute_parsec_response(b"secret", salt, theirs=THEIRS, own=OWN)
     assert answer[:32] == OWN
     kept.verify(answer[32:], THEIRS + OWN)
     with pytest.raises(InvalidSignature):
-        kept.verify(response(b"wrong", salt, theirs=THEIRS, own=OWN)[32:], THEIRS + OWN)
+        kept.verify(
+            compute_parsec_response(b"wrong", salt, theirs=THEIRS, own=OWN)[32:], THEIRS + OWN
+        )
 
 
 @pytest.mark.parametrize("salt", [b"", b"P\0", b"Q\0" + SALT, b"P\x0b" + SALT])
 def test_parsec_refuses_an_unknown_key_derivation_or_excessive_iterations(salt):
     """Also one that would take minutes."""
     with pytest.raises(SourceRefusedError, match="unknown method"):
-        response(b"secret", salt, theirs=THEIRS, own=OWN)
+        compute_parsec_response(b"secret", salt, theirs=THEIRS, own=OWN)

@@ -13,15 +13,15 @@ from kingbus.procedures.shared import rights as promotion
 from kingbus.procedures.undo import rights as undo
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.privileges import (
-    EVERYWHERE,
-    EXPLAIN_WORKERS,
+    GLOBAL_PRIVILEGE_LEVEL,
+    GROUP_MEMBERS_PRIVILEGES,
     PROMOTE,
-    SEE_GROUP,
     SEE_REPLICATION,
+    WORKER_STATUS_PRIVILEGES,
     Grants,
-    Needs,
     PrivilegeNeed,
-    grantable,
+    PrivilegeNeeds,
+    format_grant_clauses,
 )
 from kingbus.statements.statement import Table
 from tests.support.manual import text_of
@@ -33,17 +33,17 @@ SERVERS = {
     "MariaDB": Dialect.of_server("10.11.18-MariaDB"),
 }
 LISTS = {
-    "recovery": (restore.ALWAYS, restore.SOMETIMES),
-    "undo": (undo.ALWAYS, undo.SOMETIMES),
-    "troubleshooting": (NEEDS, EXPLAIN_WORKERS),
+    "recovery": (restore.REQUIRED_RECOVERY_PRIVILEGES, restore.OPTIONAL_RECOVERY_PRIVILEGES),
+    "undo": (undo.REQUIRED_UNDO_PRIVILEGES, undo.OPTIONAL_UNDO_PRIVILEGES),
+    "troubleshooting": (NEEDS, WORKER_STATUS_PRIVILEGES),
 }
 FAILOVER = {
-    "end sessions that block read-only": promotion.END_SESSIONS,
-    "move scheduled events": promotion.MOVE_EVENTS,
-    "install the semi-sync plugin": promotion.INSTALL,
-    "see group members and workers' errors": SEE_GROUP + EXPLAIN_WORKERS,
-    "rejoin": rejoin.ALWAYS,
-    "rewind": rejoin.REWIND,
+    "end sessions that block read-only": promotion.KILL_SESSIONS_PRIVILEGES,
+    "move scheduled events": promotion.MOVE_EVENTS_PRIVILEGES,
+    "install the semi-sync plugin": promotion.INSTALL_PLUGIN_PRIVILEGES,
+    "see group members and workers' errors": GROUP_MEMBERS_PRIVILEGES + WORKER_STATUS_PRIVILEGES,
+    "rejoin": rejoin.REQUIRED_PRIVILEGES,
+    "rewind": rejoin.REWIND_PRIVILEGES,
 }
 """The rows of the promotion's table after the first, whose privileges they do not repeat."""
 
@@ -56,7 +56,7 @@ def listed(needs: list[PrivilegeNeed], dialect: Dialect) -> str:
     return ", ".join(dict.fromkeys(words))
 
 
-def table(always: Needs, sometimes: Needs) -> str:
+def table(always: PrivilegeNeeds, sometimes: PrivilegeNeeds) -> str:
     rows = ["| server | the user needs |", "|---|---|"]
     for server, dialect in SERVERS.items():
         parts = [listed(list(always), dialect)]
@@ -76,7 +76,7 @@ def test_the_manual_lists_the_declared_privileges(page: str) -> None:
 
 def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
     shown = {need for needs in FAILOVER.values() for need in needs}
-    assert shown >= {*promotion.SOMETIMES, *rejoin.SOMETIMES}
+    assert shown >= {*promotion.SOMETIMES, *rejoin.OPTIONAL_PRIVILEGES}
     dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
     always = {each: listed(list(promotion.ALWAYS), each) for each in dialects}
     wanted = f"| promote | {' | '.join(always.values())} |\n"
@@ -92,12 +92,19 @@ def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
 
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
 def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server: str) -> None:
-    needs = promotion.ALWAYS + promotion.SOMETIMES + rejoin.ALWAYS + rejoin.SOMETIMES
+    needs = (
+        promotion.ALWAYS
+        + promotion.SOMETIMES
+        + rejoin.REQUIRED_PRIVILEGES
+        + rejoin.OPTIONAL_PRIVILEGES
+    )
     needs += seed.ALWAYS + seed.SOMETIMES
-    (granted,) = grantable(tuple(each for each in needs if each.on == EVERYWHERE), SERVERS[server])
+    (granted,) = format_grant_clauses(
+        tuple(each for each in needs if each.on == GLOBAL_PRIVILEGE_LEVEL), SERVERS[server]
+    )
     # The GRANT is replicated. 8.0 knows only SET_USER_ID, and 8.4 only SET_ANY_DEFINER.
     statement = f"GRANT {granted} TO guard".replace("SET_ANY_DEFINER", "SUPER")
-    assert Grants(lines=[statement]).meet(needs, SERVERS[server])
+    assert Grants(lines=[statement]).satisfies_needs(needs, SERVERS[server])
     assert statement in " ".join(text_of("guard").split())
 
 
@@ -142,13 +149,21 @@ def test_partial_revoke_fails_the_check_that_all_tables_are_visible(
     schema: str, sees_all: bool
 ) -> None:
     lines = ["GRANT ALL PRIVILEGES ON *.* TO u", f"REVOKE ALL PRIVILEGES ON `{schema}`.* FROM u"]
-    assert Grants(lines=lines).meet(restore.INSPECT, SERVERS["MySQL 8 and 9"]) == sees_all
+    assert (
+        Grants(lines=lines).satisfies_needs(restore.INSPECTION_PRIVILEGES, SERVERS["MySQL 8 and 9"])
+        == sees_all
+    )
     assert Grants(lines=lines).allow("PROCESS")
 
 
 def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
     with pytest.raises(KingbusError, match="remove replication; to set GTIDs and workers"):
-        Grants().check(restore.ALWAYS, SERVERS["MariaDB"], address="db", error=KingbusError)
+        Grants().check(
+            restore.REQUIRED_RECOVERY_PRIVILEGES,
+            SERVERS["MariaDB"],
+            address="db",
+            error=KingbusError,
+        )
 
 
 @pytest.mark.parametrize(
@@ -164,22 +179,25 @@ def test_the_privilege_for_replica_status_depends_on_the_mariadb_version(
     version: str, name: str
 ) -> None:
     dialect = Dialect.of_server(f"{version}-MariaDB")
-    assert grantable(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
+    assert format_grant_clauses(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
 
 
 def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
-    assert grants.meet(promotion.ALWAYS, dialect)
+    assert grants.satisfies_needs(promotion.ALWAYS, dialect)
     with pytest.raises(KingbusError, match="at db to install the semi-sync plugin") as refusal:
         grants.check(
-            promotion.ALWAYS + promotion.INSTALL, dialect, address="db", error=KingbusError
+            promotion.ALWAYS + promotion.INSTALL_PLUGIN_PRIVILEGES,
+            dialect,
+            address="db",
+            error=KingbusError,
         )
     assert "= 0; GRANT INSERT ON `mysql`.`plugin` TO 'a'@'%'; SET" in refusal.value.hint
 
 
 def test_mariadb_10_4_needs_super_instead_of_fine_grained_privileges() -> None:
-    assert grantable(PROMOTE, Dialect.of_server("10.4.34-MariaDB")) == [
+    assert format_grant_clauses(PROMOTE, Dialect.of_server("10.4.34-MariaDB")) == [
         "REPLICATION CLIENT, SUPER, RELOAD ON *.*"
     ]

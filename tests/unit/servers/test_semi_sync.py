@@ -2,12 +2,12 @@
 
 import pytest
 
-from kingbus.mysql.versions import flavor_of
+from kingbus.mysql.versions import server_flavor_of
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.semi_sync import (
     SAFE_SETTINGS,
-    plugin_for,
-    semi_sync_of,
+    parse_semi_sync_state,
+    semi_sync_plugin_for_version,
     unsafe_commits_problem,
     weak_settings_problem,
 )
@@ -32,7 +32,7 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
 ) -> None:
     prefix, replica = f"rpl_semi_sync_{word}_", "replica" if word == "source" else "slave"
     count = f"{prefix}wait_for_{replica}_count"
-    semi_sync = semi_sync_of(
+    semi_sync = parse_semi_sync_state(
         {f"{prefix}enabled": enabled, count: str(needed)}, {f"{prefix}status": status}
     )
     found = unsafe_commits_problem("db:1", semi_sync, others=others)
@@ -47,9 +47,12 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
 def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
     version: str, word: str
 ) -> None:
-    found = unsafe_commits_problem("db:1", semi_sync_of({}, {}), others=0)
+    found = unsafe_commits_problem("db:1", parse_semi_sync_state({}, {}), others=0)
     assert (found.code, found.action) == ("semi-sync-off", SWITCH_ON)
-    assert f"semisync_{word}.so" in plugin_for(Dialect.of(flavor_of(version), version)).installing
+    assert (
+        f"semisync_{word}.so"
+        in semi_sync_plugin_for_version(Dialect.of(server_flavor_of(version), version)).installing
+    )
 
 
 @pytest.mark.parametrize(
@@ -67,7 +70,7 @@ def test_a_weak_semi_sync_setting_is_reported_but_is_not_a_violation(
     name: str, value: str, is_in_group: bool, remedy: str | None
 ) -> None:
     variable = f"rpl_semi_sync_source_{name}"
-    semi_sync = semi_sync_of({"rpl_semi_sync_source_enabled": "ON", variable: value}, {})
+    semi_sync = parse_semi_sync_state({"rpl_semi_sync_source_enabled": "ON", variable: value}, {})
     assert unsafe_commits_problem("db:1", semi_sync, others=0) is None
     found = weak_settings_problem("db:1", semi_sync, is_in_group=is_in_group)
     assert (found and found.action) == (remedy and SWITCH_ON)

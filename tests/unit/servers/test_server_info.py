@@ -18,25 +18,29 @@ from kingbus.pb.command_pb2 import (
     SourceConfig,
 )
 from kingbus.servers.errors import SourceUnfitError
-from kingbus.servers.group import Group
-from kingbus.servers.server_info import kept_seconds, owned_set, warnings_of
+from kingbus.servers.group import ReplicationGroup
+from kingbus.servers.server_info import (
+    expiry_variables_seconds,
+    parse_gtid_owned,
+    source_setting_warnings,
+)
 from kingbus.servers.session_plan import (
-    config_problem,
+    address_to_report_to_source,
+    choose_start_binlog_file,
+    flavor_mismatch_problem,
     mode_change_problem,
-    plan_session,
-    reported_address,
-    start_file,
+    plan_replication_session,
+    source_config_problem,
     start_set,
-    unfit_flavor,
 )
 from kingbus.servers.wire.commands import (
+    build_dump_command,
+    build_register_replica_body,
     by_gtid,
-    dump_command,
-    mariadb_position,
-    reachable,
-    register_command,
+    clamp_resume_point_to_4gib,
+    mariadb_start_gtid_position,
 )
-from kingbus.source.choice.mode_change import kept_settings
+from kingbus.source.choice.mode_change import settings_for_new_session
 from kingbus.state.relay_state import RelayState
 from tests.support.decisions import as_source
 from tests.support.events import BinlogFile, packets_of
@@ -78,12 +82,12 @@ def point(**changed):
 
 def test_dump_command_bytes_match_those_captured_from_real_replicas():
     """The captured command by position, and the captured empty set of the other form."""
-    assert dump_command(point(), server_id=71) == (
+    assert build_dump_command(point(), server_id=71) == (
         constants.Command.BINLOG_DUMP,
         bytes.fromhex("01090000 0200 47000000") + b"binlog.000007",
     )
     first = point(by_position=False, executed=GtidSet())
-    assert dump_command(first, server_id=71) == (
+    assert build_dump_command(first, server_id=71) == (
         constants.Command.BINLOG_DUMP_GTID,
         bytes.fromhex("0200 47000000 00000000 0400000000000000 08000000 0000000000000000"),
     )
@@ -91,14 +95,14 @@ def test_dump_command_bytes_match_those_captured_from_real_replicas():
 
 def test_position_past_4_gib_is_requested_with_com_binlog_dump_gtid():
     """File name, whole position, and an empty set, so that nothing is skipped."""
-    command, body = dump_command(point(dump_position=(1 << 32) + 5), server_id=71)
+    command, body = build_dump_command(point(dump_position=(1 << 32) + 5), server_id=71)
 
     assert command == constants.Command.BINLOG_DUMP_GTID
     assert body[6:10] == (13).to_bytes(4, "little") and body[10:23] == b"binlog.000007"
     assert int.from_bytes(body[23:31], "little") == (1 << 32) + 5
     assert body[31:] == (8).to_bytes(4, "little") + bytes(8)
     assert (
-        dump_command(point(dump_position=0xFFFFFFFF), server_id=1)[0]
+        build_dump_command(point(dump_position=0xFFFFFFFF), server_id=1)[0]
         == constants.Command.BINLOG_DUMP
     )
 
@@ -107,19 +111,23 @@ def test_a_source_before_5_7_reads_a_huge_file_again_from_its_beginning():
     """It cannot begin past 4 GiB in either form; others, and nearer positions, stay as they are."""
     far = point(dump_position=1 << 32)
 
-    assert reachable(far, "5.6.24-log").dump_position == 4
+    assert clamp_resume_point_to_4gib(far, "5.6.24-log").dump_position == 4
     assert (
-        dump_command(reachable(far, "5.6.24-log"), server_id=1)[0] == constants.Command.BINLOG_DUMP
+        build_dump_command(clamp_resume_point_to_4gib(far, "5.6.24-log"), server_id=1)[0]
+        == constants.Command.BINLOG_DUMP
     )
-    assert reachable(far, "5.7.44-log") is far and reachable(far, "9.7.4") is far
-    assert reachable(point(), "5.6.24-log").dump_position == 2305
+    assert (
+        clamp_resume_point_to_4gib(far, "5.7.44-log") is far
+        and clamp_resume_point_to_4gib(far, "9.7.4") is far
+    )
+    assert clamp_resume_point_to_4gib(point(), "5.6.24-log").dump_position == 2305
     first = point(by_position=False, dump_position=4)
-    assert reachable(first, "5.6.24-log") is first
+    assert clamp_resume_point_to_4gib(first, "5.6.24-log") is first
 
 
 def test_an_unknown_file_is_requested_by_gtid_set():
     """The same point by GTID set names no file and the whole set."""
-    command, body = dump_command(by_gtid(point()), server_id=71)
+    command, body = build_dump_command(by_gtid(point()), server_id=71)
 
     assert command == constants.Command.BINLOG_DUMP_GTID
     assert body[6:10] == bytes(4)
@@ -132,9 +140,9 @@ def test_after_an_accepted_gap_a_new_epoch_begins_at_the_same_source():
     known = ReceiverSession(epoch=1, source_uuid=UUID)
     assert state.apply(1, Command(receiver_session=known)).accepted
     state.executed = gtids(f"{UUID}:1-4")
-    assert plan_session(state, config(), source_info(), new_epoch=False).epoch == 1
+    assert plan_replication_session(state, config(), source_info(), new_epoch=False).epoch == 1
     state.accepted_gap = gtids(f"{UUID}:2")
-    assert plan_session(state, config(), source_info(), new_epoch=False).epoch == 2
+    assert plan_replication_session(state, config(), source_info(), new_epoch=False).epoch == 2
 
 
 def test_com_register_slave_bytes_match_those_captured_from_a_real_replica():
@@ -142,7 +150,7 @@ def test_com_register_slave_bytes_match_those_captured_from_a_real_replica():
     wanted = (
         bytes.fromhex("47000000 08") + b"rep-host" + bytes.fromhex("0000 2f81 00000000 00000000")
     )
-    assert register_command(server_id=71, host="rep-host", port=33071) == wanted
+    assert build_register_replica_body(server_id=71, host="rep-host", port=33071) == wanted
 
 
 @pytest.mark.parametrize(
@@ -175,7 +183,7 @@ def test_com_register_slave_bytes_match_those_captured_from_a_real_replica():
 )
 def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
     """Each setting that would do nothing is refused in one sentence."""
-    reason = config_problem(config(**changed))
+    reason = source_config_problem(config(**changed))
     assert words in reason and bool(reason) == bool(words), reason
 
 
@@ -235,8 +243,8 @@ def test_position_mode_resumes_only_from_the_same_server():
     """Sets are not compared; another server is refused, and so is another mode than the first."""
     wanted = config(mode="position")
     strange = source_info(gtid_executed=gtids(f"{OTHER}:1"), gtid_purged=gtids(f"{OTHER}:1"))
-    assert plan_session(RelayState(), wanted, strange, new_epoch=False).epoch == 1
-    assert plan_session(begun("position"), wanted, strange, new_epoch=False).epoch == 1
+    assert plan_replication_session(RelayState(), wanted, strange, new_epoch=False).epoch == 1
+    assert plan_replication_session(begun("position"), wanted, strange, new_epoch=False).epoch == 1
     other = dataclasses.replace(strange, server_uuid=OTHER)
     last = begun("position").source
     assert as_source(strange, GtidSet(), known=last, mode="position").pulls
@@ -254,10 +262,12 @@ def test_switching_to_gtid_mode_requires_a_stored_transaction_with_a_gtid():
     assert "has a transaction with a GTID" in mode_change_problem(state, wanted)
     state.executed = gtids(f"{UUID}:5")
     assert mode_change_problem(state, wanted) == ""
-    assert kept_settings(state, wanted, lowest_version=9) == {"gtids_by_position": f"{UUID}:5"}
-    assert kept_settings(state, config(mode="position"), lowest_version=9) == {}
+    assert settings_for_new_session(state, wanted, lowest_version=9) == {
+        "gtids_by_position": f"{UUID}:5"
+    }
+    assert settings_for_new_session(state, config(mode="position"), lowest_version=9) == {}
     with pytest.raises(SourceUnfitError, match="all members are upgraded"):
-        kept_settings(state, wanted, lowest_version=8)
+        settings_for_new_session(state, wanted, lowest_version=8)
     state.files[-1].start.previous_gtids = gtids(f"{UUID}:1-4").encode()
     assert "wrote GTIDs before the relay's first file" in mode_change_problem(state, wanted)
 
@@ -266,12 +276,15 @@ def test_position_mode_never_requests_a_dump_by_gtid_set():
     """An empty relay names a file or none; past 4 GiB the file is read again from its beginning."""
     empty = point(by_position=False, file_name="", gtid_mode=False)
     for first_file in ("", "bin.000004"):
-        command, body = dump_command(empty, server_id=71, first_file=first_file)
+        command, body = build_dump_command(empty, server_id=71, first_file=first_file)
         assert (command, body[:4]) == (constants.Command.BINLOG_DUMP, (4).to_bytes(4, "little"))
         assert body[10:] == first_file.encode()
     far = point(gtid_mode=False, dump_position=(1 << 32) + 5, position=(1 << 32) + 99)
-    assert reachable(far, "9.7.4").dump_position == 4
-    assert dump_command(reachable(far, "9.7.4"), server_id=1)[0] == constants.Command.BINLOG_DUMP
+    assert clamp_resume_point_to_4gib(far, "9.7.4").dump_position == 4
+    assert (
+        build_dump_command(clamp_resume_point_to_4gib(far, "9.7.4"), server_id=1)[0]
+        == constants.Command.BINLOG_DUMP
+    )
 
 
 class Files:
@@ -280,7 +293,7 @@ class Files:
     def __init__(self, *, begins_empty=False):
         self.is_empty = begins_empty
 
-    async def newest_end(self):
+    async def newest_binlog_end(self):
         return "bin.000009", 157
 
     async def begins_empty(self):
@@ -291,7 +304,7 @@ async def test_without_gtids_an_empty_relay_starts_at_the_oldest_current_or_name
     """At the oldest file, at the one that is written now, or at one that is named."""
 
     def by_position(**settings):
-        return start_file(config(mode="position", **settings), Files())
+        return choose_start_binlog_file(config(mode="position", **settings), Files())
 
     assert await by_position() == ""
     assert await by_position(start_from="earliest") == ""
@@ -302,25 +315,31 @@ async def test_without_gtids_an_empty_relay_starts_at_the_oldest_current_or_name
 async def test_with_gtids_an_empty_relay_starts_by_set_unless_that_skips_the_first_file():
     """By set; at the oldest file only if a dump by set would leave that out."""
     new = Files(begins_empty=True)
-    assert await start_file(config(), Files()) is None
-    assert await start_file(config(), new) == ""
-    assert await start_file(config(start_from="earliest"), new) == ""
-    assert await start_file(config(start_from="now"), new) is None
+    assert await choose_start_binlog_file(config(), Files()) is None
+    assert await choose_start_binlog_file(config(), new) == ""
+    assert await choose_start_binlog_file(config(start_from="earliest"), new) == ""
+    assert await choose_start_binlog_file(config(start_from="now"), new) is None
     empty = point(by_position=False, file_name="", executed=GtidSet())
-    assert dump_command(empty, server_id=71, first_file="")[0] == constants.Command.BINLOG_DUMP
+    assert (
+        build_dump_command(empty, server_id=71, first_file="")[0] == constants.Command.BINLOG_DUMP
+    )
 
 
 def test_the_sources_flavor_must_match_the_configuration_and_the_log():
     """One error names both, in either direction."""
     reason = unfit_source(source_info(), own_id=99, own_uuid=OTHER, flavor="mariadb")
     assert reason == "the source is a mysql server (9.7.4), and a mariadb source is configured"
-    assert unfit_flavor("", config()) == unfit_flavor("mysql", config(flavor="")) == ""
-    assert unfit_flavor("mariadb", config(flavor="mariadb")) == ""
-    assert unfit_flavor("mariadb", config(flavor="")) == ""
+    assert (
+        flavor_mismatch_problem("", config())
+        == flavor_mismatch_problem("mysql", config(flavor=""))
+        == ""
+    )
+    assert flavor_mismatch_problem("mariadb", config(flavor="mariadb")) == ""
+    assert flavor_mismatch_problem("mariadb", config(flavor="")) == ""
     assert "a mariadb source is" in unfit_source(source_info(), flavor="", start_from="0-1-5")
-    reason = unfit_flavor("mariadb", config())
+    reason = flavor_mismatch_problem("mariadb", config())
     assert "relays a mariadb source and cannot continue with a mysql source" in reason
-    assert "relays a mysql source" in unfit_flavor("mysql", config(flavor="mariadb"))
+    assert "relays a mysql source" in flavor_mismatch_problem("mysql", config(flavor="mariadb"))
 
 
 @pytest.mark.parametrize(
@@ -354,15 +373,15 @@ def test_mariadb_source_lacking_all_of_the_relays_gtid_domains_is_refused():
 def test_mariadb_is_always_sent_com_binlog_dump():
     """By position as MySQL; by GTID without a file, the position being told before."""
     by_file = point(position=2500, dump_position=2305)
-    assert mariadb_position(by_file) is None
-    assert dump_command(by_file, server_id=71, flavor="mariadb") == dump_command(
+    assert mariadb_start_gtid_position(by_file) is None
+    assert build_dump_command(by_file, server_id=71, flavor="mariadb") == build_dump_command(
         by_file, server_id=71
     )
     by_set = point(by_position=False, executed=gtids("0-1-7,0-2-8..9,3-1-4"))
-    assert mariadb_position(by_set) == "0-2-9,3-1-4"
-    command, body = dump_command(by_set, server_id=71, flavor="mariadb")
+    assert mariadb_start_gtid_position(by_set) == "0-2-9,3-1-4"
+    command, body = build_dump_command(by_set, server_id=71, flavor="mariadb")
     assert (command, body) == (0x12, bytes.fromhex("04000000 0200 47000000"))
-    far = reachable(point(dump_position=1 << 32), "11.4.2-MariaDB", "mariadb")
+    far = clamp_resume_point_to_4gib(point(dump_position=1 << 32), "11.4.2-MariaDB", "mariadb")
     assert far.dump_position == 4
 
 
@@ -395,15 +414,18 @@ def test_address_registered_with_the_source_prefers_this_members_listener(member
         if number in members
     }
     own = members[0] if members else 1
-    assert reported_address(servers, own, hostname="here", source=source) == told
+    assert address_to_report_to_source(servers, own, hostname="here", source=source) == told
     if 3 in members:
-        assert reported_address(servers, 1, hostname="here", source=source) == ("here", 0)
+        assert address_to_report_to_source(servers, 1, hostname="here", source=source) == (
+            "here",
+            0,
+        )
 
 
 def test_a_source_that_does_not_log_replicated_changes_causes_a_warning():
     """By the option's name, as the server has it."""
-    assert warnings_of(source_info()) == ()
-    (warning,) = warnings_of(source_info(unlogged="log_slave_updates"))
+    assert source_setting_warnings(source_info()) == ()
+    (warning,) = source_setting_warnings(source_info(unlogged="log_slave_updates"))
     assert "log_slave_updates=OFF" in warning
     lost = source_info(unlogged="log_slave_updates", gtid_purged=gtids(f"{UUID}:1-9"))
     assert "log_slave_updates=OFF" in str(misfit(lost, gtids(f"{UUID}:1-5"), known=None))
@@ -431,7 +453,7 @@ def test_transactions_awaiting_semi_sync_are_not_errant():
     for known in (other, None):
         assert f"source lacks: {UUID}:10" in str(misfit(waits, gtids(f"{UUID}:1-10"), known=known))
     member = source_info(
-        gtid_owned=gtids(f"{UUID}:10"), group=Group(members=("a:1",), role="primary")
+        gtid_owned=gtids(f"{UUID}:10"), group=ReplicationGroup(members=("a:1",), role="primary")
     )
     assert misfit(member, gtids(f"{UUID}:1-10"), known=other) is None, "the group has agreed on it"
 
@@ -448,7 +470,7 @@ def test_transactions_awaiting_semi_sync_are_not_errant():
 )
 def test_gtid_owned_is_parsed_without_its_thread_ids(text, expected):
     """Whatever cannot be read says nothing."""
-    assert owned_set(text) == gtids(expected)
+    assert parse_gtid_owned(text) == gtids(expected)
 
 
 def test_an_empty_relay_begins_at_the_configured_start():
@@ -463,17 +485,17 @@ def test_an_empty_relay_begins_at_the_configured_start():
 def test_the_epoch_increases_when_the_source_changes():
     """The same uuid keeps it; another uuid, or another file under a held name, raises it."""
     state = RelayState()
-    plan = plan_session(state, config(), source_info(), new_epoch=False)
+    plan = plan_replication_session(state, config(), source_info(), new_epoch=False)
     assert (plan.epoch, plan.start_set) == (1, gtids(f"{UUID}:1-2"))
     session = ReceiverSession(epoch=1, source_uuid=UUID, start_set=plan.start_set.encode())
     assert state.apply(1, Command(receiver_session=session)).accepted
 
-    assert plan_session(state, config(), source_info(), new_epoch=False).epoch == 1
-    assert plan_session(state, config(), source_info(), new_epoch=True).epoch == 2
+    assert plan_replication_session(state, config(), source_info(), new_epoch=False).epoch == 1
+    assert plan_replication_session(state, config(), source_info(), new_epoch=True).epoch == 2
     other = dataclasses.replace(source_info(), server_uuid=OTHER)
-    assert plan_session(state, config(), other, new_epoch=False).epoch == 2
+    assert plan_replication_session(state, config(), other, new_epoch=False).epoch == 2
     upper = dataclasses.replace(source_info(), server_uuid=UUID.upper())
-    assert plan_session(state, config(), upper, new_epoch=False).epoch == 1
+    assert plan_replication_session(state, config(), upper, new_epoch=False).epoch == 1
 
 
 @pytest.mark.parametrize(
@@ -490,4 +512,4 @@ def test_the_epoch_increases_when_the_source_changes():
 )
 def test_binlog_retention_is_read_from_the_variables_of_every_server_version(told, seconds):
     """As servers of all versions tell it."""
-    assert kept_seconds(told) == seconds
+    assert expiry_variables_seconds(told) == seconds

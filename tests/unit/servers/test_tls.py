@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.servers.errors import SourceUnfitError
-from kingbus.servers.wire.tls import SourceContexts
+from kingbus.servers.wire.tls import SourceTlsContextCache
 from tests.support.issued import authority_file, issue
 
 
@@ -17,7 +17,7 @@ def test_a_new_client_certificate_is_used_for_the_next_connection(tmp_path: Path
     tls = TlsOptions(
         mode="verify-ca", ca=str(authority_file(tmp_path)), cert=str(cert), key=str(key)
     )
-    contexts = SourceContexts()
+    contexts = SourceTlsContextCache()
     first = contexts.context(tls)
     assert contexts.context(tls) is first
     issue(tmp_path)
@@ -43,7 +43,9 @@ def test_a_ca_file_can_be_a_pipe_that_is_readable_only_once(tmp_path: Path) -> N
     os.write(other, text)
     os.close(other)
     try:
-        context = SourceContexts().context(TlsOptions(mode="verify-ca", ca=f"/proc/self/fd/{end}"))
+        context = SourceTlsContextCache().context(
+            TlsOptions(mode="verify-ca", ca=f"/proc/self/fd/{end}")
+        )
     finally:
         os.close(end)
     assert len(context.get_ca_certs()) == 1
@@ -52,7 +54,7 @@ def test_a_ca_file_can_be_a_pipe_that_is_readable_only_once(tmp_path: Path) -> N
 def test_a_missing_tls_file_is_shown_in_the_status_and_fails_the_connection(tmp_path: Path) -> None:
     """Its status says so before it leads; a connection is refused with the file's name."""
     tls = TlsOptions(mode="verify-ca", ca=str(tmp_path / "missing.pem"))
-    contexts = SourceContexts()
+    contexts = SourceTlsContextCache()
     contexts.refresh([tls, TlsOptions(mode="disabled", ca="x"), TlsOptions()])
     (state,) = contexts.states()
     assert "missing.pem: No such file" in state.problem

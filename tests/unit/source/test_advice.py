@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from kingbus.servers.semi_sync import semi_sync_of
-from kingbus.servers.survey import Survey
-from kingbus.source.choice.advice import Check, checks_of
+from kingbus.servers.semi_sync import parse_semi_sync_state
+from kingbus.servers.survey import SourceSurvey
+from kingbus.source.choice.advice import Check, check_source_settings
 from tests.support.source.server_info import source_info
 
 RIGHT = {
@@ -21,11 +21,11 @@ RIGHT = {
     "rpl_semi_sync_source_wait_point": "AFTER_SYNC",
     "sync_binlog": "1",
 }
-SURVEY = Survey(variables=RIGHT, encryption="TLSv1.3", replicas={7: "db2:3306"})
+SURVEY = SourceSurvey(variables=RIGHT, encryption="TLSv1.3", replicas={7: "db2:3306"})
 
 
 def checks(
-    survey: Survey = SURVEY,
+    survey: SourceSurvey = SURVEY,
     *,
     clock: float = 1000.0,
     own_id: int = 0,
@@ -35,8 +35,12 @@ def checks(
 ) -> dict[str, Check]:
     """By name."""
     told = source_info(**{"clock": 1000, **changed})
-    survey = replace(survey, semi_sync=survey.semi_sync or semi_sync_of(survey.variables, {}))
-    found = checks_of(told, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
+    survey = replace(
+        survey, semi_sync=survey.semi_sync or parse_semi_sync_state(survey.variables, {})
+    )
+    found = check_source_settings(
+        told, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor
+    )
     assert len({each.name for each in found}) == len(found)
     return {each.name: each for each in found}
 

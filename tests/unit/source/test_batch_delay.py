@@ -3,14 +3,14 @@
 import pytest
 
 from kingbus.source.stream.batch_delay import (
-    BACKLOG_BYTES,
-    IN_FLIGHT_MAX,
-    PAGE_BYTES,
-    PAGE_STRETCH,
-    SPACING_SECONDS,
-    STREAM_BYTES,
-    STREAM_SECONDS_MAX,
-    WRITE_SECONDS_MAX,
+    BACKLOG_THRESHOLD_BYTES,
+    DELAY_PER_PENDING_BATCH_SECONDS,
+    DISK_PAGE_BYTES,
+    DISK_WRITE_WAIT_SECONDS_MAX,
+    SMALL_BATCH_INTERVAL_FACTOR,
+    SMALL_BATCHES_IN_FLIGHT_MAX,
+    STREAM_BATCH_DELAY_SECONDS_MAX,
+    STREAMING_THRESHOLD_BYTES,
     BatchTimer,
 )
 
@@ -37,7 +37,7 @@ def test_batching_delay_is_bounded(in_flight):
     """Later transactions do not make the first wait longer."""
     gathering = BatchTimer()
     gathering.proposed(0.0)
-    due = in_flight * SPACING_SECONDS
+    due = in_flight * DELAY_PER_PENDING_BATCH_SECONDS
     for now in (0.001, 0.004):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=in_flight)
         assert (pause.seconds, pause.is_for_stream) == (pytest.approx(due - now), False)
@@ -50,45 +50,47 @@ def test_batch_spacing_starts_only_after_a_slow_log_write_ends():
     gathering.proposed(0.0)
     for now, write_seconds in ((0.005, 0.005), (0.025, 0.025), (0.035, 0.03)):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=write_seconds)
-        assert now + pause.seconds == pytest.approx(write_seconds + SPACING_SECONDS)
+        assert now + pause.seconds == pytest.approx(write_seconds + DELAY_PER_PENDING_BATCH_SECONDS)
     assert pause_after(gathering, 0, 0.036, write_seconds=0.05) is None
 
 
 def test_batching_delay_is_capped_when_the_leaders_disk_stalls():
     gathering = BatchTimer()
     gathering.proposed(0.0)
-    now = WRITE_SECONDS_MAX + SPACING_SECONDS
+    now = DISK_WRITE_WAIT_SECONDS_MAX + DELAY_PER_PENDING_BATCH_SECONDS
     assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
 def test_small_batch_waits_while_the_in_flight_limit_is_reached():
     gathering = BatchTimer()
     gathering.proposed(0.0)
-    assert pause_after(gathering, TRANSACTION, 60.0, in_flight=IN_FLIGHT_MAX) is not None
-    assert pause_after(gathering, 0, 61.0, in_flight=IN_FLIGHT_MAX - 1) is None
+    assert (
+        pause_after(gathering, TRANSACTION, 60.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX) is not None
+    )
+    assert pause_after(gathering, 0, 61.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX - 1) is None
 
 
 def test_no_batching_delay_applies_when_no_events_were_received():
     """So that a source that has fallen silent is noticed."""
-    assert pause_after(BatchTimer(), 0, 1.0, in_flight=IN_FLIGHT_MAX) is None
+    assert pause_after(BatchTimer(), 0, 1.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX) is None
 
 
 def test_a_burst_of_events_is_batched_until_it_ends():
     gathering = BatchTimer()
-    gathering.received(STREAM_BYTES, 1.0)
+    gathering.received(STREAMING_THRESHOLD_BYTES, 1.0)
     assert pause_after(gathering, 10, 1.0).is_for_stream
-    assert pause_after(gathering, STREAM_BYTES, 1.001).is_for_stream
+    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 1.001).is_for_stream
     assert pause_after(gathering, TRANSACTION, 1.002) is None
 
 
 def test_batching_delay_for_a_continuous_event_stream_is_capped():
     gathering = BatchTimer()
-    assert pause_after(gathering, STREAM_BYTES, 0.0).is_for_stream
-    assert pause_after(gathering, STREAM_BYTES, STREAM_SECONDS_MAX) is None
+    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 0.0).is_for_stream
+    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, STREAM_BATCH_DELAY_SECONDS_MAX) is None
 
 
 def test_batching_does_not_delay_a_source_that_waits_for_an_acknowledgement():
-    assert pause_after(BatchTimer(), 10 * STREAM_BYTES, 1.0, is_awaited=True) is None
+    assert pause_after(BatchTimer(), 10 * STREAMING_THRESHOLD_BYTES, 1.0, is_awaited=True) is None
 
 
 def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
@@ -99,8 +101,8 @@ def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
 
 
 def test_a_pause_follows_a_batch_unless_the_interval_is_0():
-    assert rest_after(BatchTimer(0.01), PAGE_BYTES) == 0.01
-    assert rest_after(BatchTimer(0.01), TRANSACTION) == 0.01 * PAGE_STRETCH
+    assert rest_after(BatchTimer(0.01), DISK_PAGE_BYTES) == 0.01
+    assert rest_after(BatchTimer(0.01), TRANSACTION) == 0.01 * SMALL_BATCH_INTERVAL_FACTOR
     assert rest_after(BatchTimer(0.01)) is None
     assert rest_after(BatchTimer(0), TRANSACTION) is None
 
@@ -109,5 +111,5 @@ def test_no_pause_delays_a_commit_a_large_transaction_or_catching_up():
     gathering = BatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None
-    assert rest_after(gathering, BACKLOG_BYTES, TRANSACTION) is None
-    assert rest_after(gathering, PAGE_BYTES) == 0.01
+    assert rest_after(gathering, BACKLOG_THRESHOLD_BYTES, TRANSACTION) is None
+    assert rest_after(gathering, DISK_PAGE_BYTES) == 0.01

@@ -6,11 +6,11 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
-from kingbus.servers.group import Group
+from kingbus.servers.group import ReplicationGroup
 from kingbus.source.choice.candidates import compared
 from kingbus.source.choice.decision import Context, Proof, ServerReport, StoredState, decide
-from kingbus.source.choice.fitness import Judgement, ranked
-from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.fitness import Judgement, rank_for_failover
+from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.inquiry import ExaminationResult
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
@@ -79,7 +79,7 @@ def test_a_lagging_candidate_is_told_to_attach_unless_it_is_already_a_replica() 
 
 
 def test_lagging_group_replication_member_gets_no_hint_to_attach_to_the_relay() -> None:
-    member = candidate(f"{UUID}:1-4", group=Group(members=("a:1",), role="secondary"))
+    member = candidate(f"{UUID}:1-4", group=ReplicationGroup(members=("a:1",), role="secondary"))
     found = judge(member, relay(f"{UUID}:1-9"), is_replica=False)
     assert (found.verdict, found.hint) == ("behind", "")
 
@@ -102,8 +102,11 @@ def test_a_candidate_that_the_receiver_would_refuse_is_unfit() -> None:
 def test_mariadb_domain_is_missing_only_if_its_last_transaction_is_missing() -> None:
     """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
-    assert str(sets_of(told).lacking(GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None)) == "0-1-8..9"
-    assert not sets_of(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
+    assert (
+        str(server_gtid_sets(told).lacking(GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None))
+        == "0-1-8..9"
+    )
+    assert not server_gtid_sets(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
 
 
 def test_candidates_are_ranked_by_fewest_missing_gtids() -> None:
@@ -113,4 +116,4 @@ def test_candidates_are_ranked_by_fewest_missing_gtids() -> None:
         judge(candidate(has, address=address), state, is_replica=True)
         for address, has in sets.items()
     ]
-    assert [each.address for each in ranked(found)] == ["c:1", "b:1", "a:1"]
+    assert [each.address for each in rank_for_failover(found)] == ["c:1", "b:1", "a:1"]

@@ -4,12 +4,12 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.source.choice.content import (
-    CONTENT_BYTES_MAX,
+    COMPARED_BYTES_MAX,
     SampleReader,
     TransactionSample,
-    fingerprint_of,
-    has_fingerprint,
+    compute_fingerprint,
     is_different_transaction,
+    matches_fingerprint,
 )
 from tests.support.events import OLD, BinlogFile, query
 
@@ -89,7 +89,7 @@ def test_only_the_beginning_of_a_large_transaction_is_read() -> None:
     data = bytes(range(250)) * 4000
     many = read([BEGIN, *rows(*(data[at : at + 8000] for at in range(0, len(data), 8000))), XID])
     one = read([BEGIN, *rows(data), XID])
-    assert not many.is_whole and len(one.changes[0].data) == CONTENT_BYTES_MAX
+    assert not many.is_whole and len(one.changes[0].data) == COMPARED_BYTES_MAX
     assert not is_different_transaction(many, one, is_origin=False)
     assert is_different_transaction(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
 
@@ -119,6 +119,6 @@ def test_empty_and_housekeeping_transactions_are_recognized() -> None:
 def test_transaction_fingerprint_matches_the_same_transaction_without_storing_rows(
     found: TransactionSample, is_same: bool
 ) -> None:
-    fingerprint = fingerprint_of(read(STORED))
-    assert has_fingerprint(found, fingerprint) == is_same
+    fingerprint = compute_fingerprint(read(STORED))
+    assert matches_fingerprint(found, fingerprint) == is_same
     assert b"row1" not in fingerprint.SerializeToString()

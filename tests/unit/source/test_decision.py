@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.group import Group
+from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
-    ROWS,
+    DECISION_TABLE_ROWS,
     Context,
     Decision,
     OldSourceReport,
@@ -25,12 +25,12 @@ from kingbus.source.choice.decision import (
     ServerReport,
     StoredState,
     decide,
-    missing_at,
-    possibly_errant,
+    find_missing_gtids,
+    find_possibly_errant_gtids,
     wants_replica_as_source,
 )
-from kingbus.source.choice.flavors.mariadb import with_applied
-from kingbus.source.choice.records import choice_after
+from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
+from kingbus.source.choice.records import derive_source_choice
 from tests.support.source.server_info import source_info
 
 A, B, C = (str(UUID(int=number)) for number in (0xA, 0xB, 0xC))
@@ -94,7 +94,9 @@ EXAMPLES = {
     "unreachable": lambda: failed(SourceUnreachableError("no")),
     "refused": lambda: failed(SourceRefusedError("no")),
     "unfit": lambda: asked(server(A, gtid_mode="OFF")),
-    "cut-off": lambda: asked(server(A, group=Group(members=("a:1",), problem="no majority"))),
+    "cut-off": lambda: asked(
+        server(A, group=ReplicationGroup(members=("a:1",), problem="no majority"))
+    ),
     "other-server": lambda: asked(server(B, address="a:1"), config={"mode": "position"}),
     "loop": lambda: asked(server(A), is_attached=True),
     "second-writer": lambda: asked(server(A, f"{A}:1-6"), **REPLACED),
@@ -137,10 +139,12 @@ def test_filtered_client_using_the_sources_uuid_does_not_stop_the_receiver() -> 
 
 
 def test_the_decision_table_has_one_row_for_each_code() -> None:
-    assert [row.code for row in ROWS] == list(Code)
+    assert [row.code for row in DECISION_TABLE_ROWS] == list(Code)
 
 
-@pytest.mark.parametrize(("code", "action"), [(row.code.value, row.action) for row in ROWS])
+@pytest.mark.parametrize(
+    ("code", "action"), [(row.code.value, row.action) for row in DECISION_TABLE_ROWS]
+)
 def test_each_row_of_the_decision_table_has_a_matching_example(code: str, action: str) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
@@ -218,8 +222,10 @@ def from_mariadb(told: SourceInfo, *runs: tuple[int, int, int]) -> Decision:
     """An operator names a server. The relay has these numbers of these servers, from server 1."""
     has = GtidSet()
     for number, first, last in runs:
-        has.add(key_of(0, number), "", first, last)
-    told = with_applied(told, has, ReceiverSession(source_uuid="mariadb-server-1"))
+        has.add(make_domain_server_key(0, number), "", first, last)
+    told = include_unlogged_applied_gtids(
+        told, has, ReceiverSession(source_uuid="mariadb-server-1")
+    )
     return asked(told, source="mariadb-server-1", has=has, config={"flavor": "mariadb"}, **NAMED)
 
 
@@ -286,7 +292,7 @@ def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None
         needed=has,
         purged=GtidSet.parse("0-3-77"),
     )
-    assert not missing_at(known, mariadb(2, "0-3-80"))
+    assert not find_missing_gtids(known, mariadb(2, "0-3-80"))
 
 
 def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
@@ -398,10 +404,10 @@ class Estate:
         )
         decision = decide(known, report, context)
         if decision.code == "uncompared":
-            report = replace(report, proof=self.proof(at, possibly_errant(known, told)))
+            report = replace(report, proof=self.proof(at, find_possibly_errant_gtids(known, told)))
             decision = decide(known, report, context)
         if decision.pulls:
-            self.choice = choice_after(known, report, decision)
+            self.choice = derive_source_choice(known, report, decision)
         return decision
 
     def proof(self, at: Server, suspects: GtidSet) -> Proof:
@@ -522,7 +528,7 @@ def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
     known = StoredState(config=SourceConfig(), choice=choice)
     report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
-    moved = choice_after(known, report, Decision(action="change", code=Code.PEER))
+    moved = derive_source_choice(known, report, Decision(action="change", code=Code.PEER))
     assert (moved.address, moved.is_replica) == ("a:1", was_replica)
     assert not wants_replica_as_source(replace(known, choice=moved))
 

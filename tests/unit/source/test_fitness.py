@@ -10,8 +10,8 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
 from kingbus.servers.privileges import UNRESTRICTED
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.source.choice.fitness import Judgement, judge, ranked
-from kingbus.state.instances import SEEDING, Instance
+from kingbus.source.choice.fitness import Judgement, judge, rank_for_failover
+from kingbus.state.instances import ROLE_SEEDING, Instance
 
 ENTRY = Instance(address="b:1", identity="b", may_promote=True)
 LINK = ReplicaStatus(address="relay:1", receives="Yes", applies=True)
@@ -43,7 +43,7 @@ def linked(**changes: Any) -> dict[str, Facts]:
         ({"decision": replace(READY, server_uuid="a")}, "unseen"),
         ({"decision": replace(READY, verdict="unfit", code="errant")}, "errant"),
         ({"entry": replace(ENTRY, identity="a")}, "stranger"),
-        ({"entry": replace(ENTRY, role=SEEDING)}, "incomplete"),
+        ({"entry": replace(ENTRY, role=ROLE_SEEDING)}, "incomplete"),
         ({"entry": replace(ENTRY, is_wiped=True)}, "incomplete"),
         ({"entry": replace(ENTRY, awaits_rejoin=True)}, "no-replica"),
         ({"entry": replace(ENTRY, may_promote=False)}, "not-permitted"),
@@ -74,8 +74,8 @@ def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> No
     newer = Judgement(address="a:1", verdict="ready", version="9.7.4")
     patched = Judgement(address="b:1", verdict="ready", version="8.4.6")
     lagging = Judgement(address="c:1", verdict="behind", version="8.4.2")
-    assert ranked([newer, lagging, patched])[:2] == [patched, lagging]
-    only, _ = ranked([replace(lagging, verdict="unfit"), newer])
+    assert rank_for_failover([newer, lagging, patched])[:2] == [patched, lagging]
+    only, _ = rank_for_failover([replace(lagging, verdict="unfit"), newer])
     assert only.is_promotable
     assert "newer than c:1" in only.reason
 
@@ -95,4 +95,4 @@ def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> No
 def test_the_highest_priority_wins_unless_that_candidate_lags(first, second, best):
     ready = Judgement(verdict="ready", version="8.4.2")
     candidates = [replace(ready, address="a", **first), replace(ready, address="b", **second)]
-    assert ranked(candidates)[0].address == best
+    assert rank_for_failover(candidates)[0].address == best

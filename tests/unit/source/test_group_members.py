@@ -107,7 +107,9 @@ async def test_writable_server_that_left_the_group_is_not_chosen_automatically(
 ) -> None:
     """Not even if no other answers; only if an operator chooses it, and then it is no member."""
     for name, value in {"super_read_only": "OFF", "group_replication_group_name": "g"}.items():
-        monkeypatch.setitem(system_variables.TABLE, name, system_variables._fixed(value))
+        monkeypatch.setitem(
+            system_variables.TABLE, name, system_variables._constant_variable(value)
+        )
     async with pulling_from_a_group() as (pull, first, other):
         see(first, [])
         await pull.until(lambda: other.requests, "a dump of the other member")
@@ -150,7 +152,7 @@ async def until_at(pull: Pull, member: ScriptedSource) -> None:
 
 
 def follows(pull: Pull) -> str:
-    return group_role.followed_role(pull.node.state.source_config, pull.node.state.source)
+    return group_role.group_role_to_follow(pull.node.state.source_config, pull.node.state.source)
 
 
 async def test_receiver_follows_primary_elections_if_configured_with_the_primary() -> None:

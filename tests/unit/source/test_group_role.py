@@ -3,8 +3,13 @@
 import pytest
 
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.servers.group import Group, group_of
-from kingbus.source.monitor.group_role import CHOICE, better_members, followed_role, role_choice
+from kingbus.servers.group import ReplicationGroup, parse_replication_group
+from kingbus.source.monitor.group_role import (
+    GROUP_ROLE_VARIABLE_NAME,
+    build_group_role_variable,
+    group_role_to_follow,
+    list_members_with_role,
+)
 
 MEMBERS = [
     ("a", "a", 1, "ONLINE"),
@@ -14,8 +19,10 @@ MEMBERS = [
 ]
 
 
-def seen_at(member: str, primaries: str = "b") -> Group:
-    return group_of(MEMBERS, member, read_only=False, name="g", primaries=set(primaries))
+def seen_at(member: str, primaries: str = "b") -> ReplicationGroup:
+    return parse_replication_group(
+        MEMBERS, member, read_only=False, name="g", primaries=set(primaries)
+    )
 
 
 @pytest.mark.parametrize(
@@ -32,10 +39,10 @@ def seen_at(member: str, primaries: str = "b") -> Group:
     ],
 )
 def test_preferred_members_are_online_and_have_the_followed_role(
-    group: Group | None, role: str, better: list[str]
+    group: ReplicationGroup | None, role: str, better: list[str]
 ) -> None:
-    assert better_members(group, role, SourceConfig(addresses=["c:1"])) == better
-    assert not better_members(group, role, SourceConfig(addresses=["c:1"], mode="position"))
+    assert list_members_with_role(group, role, SourceConfig(addresses=["c:1"])) == better
+    assert not list_members_with_role(group, role, SourceConfig(addresses=["c:1"], mode="position"))
 
 
 @pytest.mark.parametrize(
@@ -49,14 +56,19 @@ def test_preferred_members_are_online_and_have_the_followed_role(
         ("primary b:1", seen_at("a"), "a:1", "secondary a:1"),
         ("primary a:1", None, "a:1", "primary a:1"),
         ("primary b:1", None, "a:1", None),
-        ("primary a:1", Group(members=()), "a:1", None),
+        ("primary a:1", ReplicationGroup(members=()), "a:1", None),
     ],
 )
 def test_the_followed_role_is_that_of_the_first_candidate_when_it_was_configured(
-    known: str, group: Group | None, address: str, stored: str | None
+    known: str, group: ReplicationGroup | None, address: str, stored: str | None
 ) -> None:
-    variables = {CHOICE: known} if known else {}
-    assert role_choice(variables, group, first="a:1", address=address).get(CHOICE) == stored
+    variables = {GROUP_ROLE_VARIABLE_NAME: known} if known else {}
+    assert (
+        build_group_role_variable(variables, group, first="a:1", address=address).get(
+            GROUP_ROLE_VARIABLE_NAME
+        )
+        == stored
+    )
 
 
 @pytest.mark.parametrize(
@@ -69,5 +81,10 @@ def test_the_followed_role_is_that_of_the_first_candidate_when_it_was_configured
     ],
 )
 def test_a_configured_role_overrides_the_recorded_role(config: SourceConfig, role: str) -> None:
-    assert followed_role(config, ReceiverSession(variables={CHOICE: "secondary a:1"})) == role
-    assert followed_role(config, ReceiverSession()) == ""
+    assert (
+        group_role_to_follow(
+            config, ReceiverSession(variables={GROUP_ROLE_VARIABLE_NAME: "secondary a:1"})
+        )
+        == role
+    )
+    assert group_role_to_follow(config, ReceiverSession()) == ""

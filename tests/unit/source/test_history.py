@@ -4,19 +4,19 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
+from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.source.choice.content import TransactionSample, is_different_transaction
-from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.history import (
     Difference,
     HistoryDiffersError,
+    describe_divergence_remedies,
     differing,
-    kind_of,
-    remedies,
+    get_divergence_kind,
 )
 from kingbus.source.choice.samples import dump_request_for
-from kingbus.state.contents import copy_of
+from kingbus.state.contents import copy_protobuf_message
 from tests.support.decisions import as_source
 from tests.support.events import OLD
 from tests.support.mariadb_events import some_of_everything
@@ -42,22 +42,30 @@ def test_only_missing_gtids_that_the_source_wrote_itself_count_as_lost(
 ) -> None:
     """Only that is lost; what others wrote may yet come."""
     now = source_info(gtid_owned=gtids(owned) if owned else GtidSet())
-    assert sets_of(now).lost_by(gtids(executed), KNOWN) == (gtids(lost) if lost else GtidSet())
+    assert server_gtid_sets(now).find_irrecoverable_gtids(gtids(executed), KNOWN) == (
+        gtids(lost) if lost else GtidSet()
+    )
 
 
 def test_an_empty_gtid_set_after_a_reset_is_not_yet_treated_as_a_loss() -> None:
     """Between RESET BINARY LOGS AND GTIDS and SET GLOBAL gtid_purged."""
-    assert not sets_of(source_info(gtid_executed=GtidSet())).lost_by(gtids(f"{SOURCE}:1-12"), KNOWN)
-    assert sets_of(source_info(gtid_executed=gtids(f"{SOURCE}:1"))).lost_by(
+    assert not server_gtid_sets(source_info(gtid_executed=GtidSet())).find_irrecoverable_gtids(
         gtids(f"{SOURCE}:1-12"), KNOWN
     )
+    assert server_gtid_sets(
+        source_info(gtid_executed=gtids(f"{SOURCE}:1"))
+    ).find_irrecoverable_gtids(gtids(f"{SOURCE}:1-12"), KNOWN)
 
 
 def test_missing_own_gtids_of_a_server_other_than_the_source_do_not_count_as_lost() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
-    assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), present)
-    assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), None)
+    assert not server_gtid_sets(source_info()).find_irrecoverable_gtids(
+        gtids(f"{SOURCE}:1-12"), present
+    )
+    assert not server_gtid_sets(source_info()).find_irrecoverable_gtids(
+        gtids(f"{SOURCE}:1-12"), None
+    )
 
 
 @pytest.mark.parametrize(
@@ -73,7 +81,9 @@ def test_mariadb_writers_are_identified_by_server_id(executed: str, lost: str) -
     """A domain that is gone altogether lost nothing."""
     now = mariadb_info(server_id=1)
     known = ReceiverSession(source_uuid="mariadb-server-1")
-    assert sets_of(now).lost_by(gtids(executed), known) == (gtids(lost) if lost else GtidSet())
+    assert server_gtid_sets(now).find_irrecoverable_gtids(gtids(executed), known) == (
+        gtids(lost) if lost else GtidSet()
+    )
 
 
 @pytest.mark.parametrize(
@@ -102,20 +112,25 @@ def test_gtids_skipped_by_a_prematurely_promoted_mariadb_server_count_as_lost(
 def test_a_servers_last_own_gtid_is_found_for_each_tag_and_domain() -> None:
     """What others wrote behind it does not matter."""
     had = gtids(f"{SOURCE}:1-5:7-9:x:1-2,{OTHER}:1-50")
-    assert sets_of(source_info()).own_ends(had) == [(OWN, "", 9), (OWN, "x", 2)]
+    assert server_gtid_sets(source_info()).list_last_own_gtids(had) == [(OWN, "", 9), (OWN, "x", 2)]
     had = gtids("0-1-90,0-2-95,3-1-4,7-1-3")
     now = mariadb_info(server_id=1, gtid_executed=gtids("0-1-90,0-2-95,3-1-4"))
-    assert sets_of(now).own_ends(had) == [(key_of(0, 1), "", 90), (key_of(3, 1), "", 4)]
+    assert server_gtid_sets(now).list_last_own_gtids(had) == [
+        (make_domain_server_key(0, 1), "", 90),
+        (make_domain_server_key(3, 1), "", 4),
+    ]
 
 
 def test_lagging_galera_node_with_the_shared_server_id_has_no_lost_gtids() -> None:
     """So one that lags lost nothing, and what another wrote there cannot be told apart."""
     known = ReceiverSession(source_uuid="mariadb-server-1")
     had, now = gtids("0-1-95"), gtids("0-1-90")
-    assert sets_of(mariadb_info(server_id=1, gtid_executed=now)).lost_by(had, known)
-    assert not sets_of(mariadb_info(server_id=1, gtid_executed=now, is_galera=True)).lost_by(
+    assert server_gtid_sets(mariadb_info(server_id=1, gtid_executed=now)).find_irrecoverable_gtids(
         had, known
     )
+    assert not server_gtid_sets(
+        mariadb_info(server_id=1, gtid_executed=now, is_galera=True)
+    ).find_irrecoverable_gtids(had, known)
 
 
 def test_a_sample_identifies_the_server_that_wrote_the_transaction() -> None:
@@ -169,9 +184,11 @@ def test_one_sampled_transaction_shows_whether_the_history_has_diverged(
 def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
     """Not what it purged or lacks, but what it is committing."""
     now = source_info(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
-    assert [number for number in range(1, 13) if sets_of(now).has_in_files((OWN, "", number))] == [
-        *range(3, 11)
-    ]
+    assert [
+        number
+        for number in range(1, 13)
+        if server_gtid_sets(now).has_gtid_in_binlog((OWN, "", number))
+    ] == [*range(3, 11)]
 
 
 def test_sample_dump_request_omits_exactly_one_gtid_from_its_set() -> None:
@@ -189,7 +206,7 @@ def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> Non
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
     stored = TransactionSample(event=events[-1][:-4])
     key, _, number = stored.gtid
-    domain, server = split_key(key)
+    domain, server = split_domain_server_key(key)
     before = f"{domain}-77-{number - 1}"
     executed = gtids(f"{before},{domain}-{server}-{number}").subtract(
         gtids(f"{domain}-{server}-{number - 1}")
@@ -215,7 +232,9 @@ def test_divergence_gap_contains_only_source_gtids_that_the_relay_never_served(
     executed: str, gap: str
 ) -> None:
     """Which is there only once the source has passed all that the relay gave out."""
-    assert sets_of(source_info()).gap_behind(gtids(executed)) == (gtids(gap) if gap else GtidSet())
+    assert server_gtid_sets(source_info()).find_gtids_after_divergence(gtids(executed)) == (
+        gtids(gap) if gap else GtidSet()
+    )
 
 
 @pytest.mark.parametrize(
@@ -231,7 +250,7 @@ def test_mariadb_divergence_gap_contains_only_gtids_past_each_domains_end(
     executed: str, gap: str
 ) -> None:
     """Its replicas say how far they are, and not what they have."""
-    found = sets_of(mariadb_info()).gap_behind(gtids(executed))
+    found = server_gtid_sets(mariadb_info()).find_gtids_after_divergence(gtids(executed))
     assert found == (gtids(gap) if gap else GtidSet())
 
 
@@ -249,11 +268,11 @@ def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number()
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
     had, position = GtidSet.parse("0-1-5,0-2-4..9"), Position.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))
-    assert not sets_of(primary).lacking(had, None, position)
-    assert not sets_of(primary).lost_by(had, None, position)
+    assert not server_gtid_sets(primary).lacking(had, None, position)
+    assert not server_gtid_sets(primary).find_irrecoverable_gtids(had, None, position)
     other = mariadb_info(gtid_executed=GtidSet.parse("0-1-4,0-2-9"))
-    assert str(sets_of(other).lacking(had, None, position)) == "0-1-5..5"
-    assert str(sets_of(other).lost_by(had, None, position)) == "0-1-5..5"
+    assert str(server_gtid_sets(other).lacking(had, None, position)) == "0-1-5..5"
+    assert str(server_gtid_sets(other).find_irrecoverable_gtids(had, None, position)) == "0-1-5..5"
     for purged, before, gap in (
         ("0-1-7", "", "0-1-6..7"),
         ("0-2-9", "", ""),
@@ -261,17 +280,23 @@ def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number()
         ("0-3-20", "0-3-20", ""),
     ):
         told = mariadb_info(gtid_purged=GtidSet.parse(purged), position=Position.parse("0-1-8"))
-        assert str(sets_of(told).purged_gap(had, GtidSet.parse(before))) == gap
+        assert (
+            str(server_gtid_sets(told).find_purged_missing_gtids(had, GtidSet.parse(before))) == gap
+        )
 
 
 @pytest.mark.parametrize("kind", Difference)
 def test_divergence_record_from_an_older_release_yields_the_same_remedies(kind: Difference) -> None:
     record = differing(source_info(), kind, gtids(f"{OTHER}:4"))
-    released, reworded = copy_of(record), copy_of(record)
+    released, reworded = copy_protobuf_message(record), copy_protobuf_message(record)
     released.ClearField("kind")
     reworded.reason = "in other words"
-    assert kind_of(released) == kind
-    assert remedies(released) == remedies(reworded) == remedies(record)
+    assert get_divergence_kind(released) == kind
+    assert (
+        describe_divergence_remedies(released)
+        == describe_divergence_remedies(reworded)
+        == describe_divergence_remedies(record)
+    )
 
 
 def test_divergence_record_serializes_identically_on_members_without_the_kind_field() -> None:

@@ -8,14 +8,18 @@ import trio
 from kingbus.pb.command_pb2 import MemberAttributes, SourceChoice, SourceConfig
 from kingbus.servers.semi_sync import SemiSync
 from kingbus.servers.server_info import SourcePoll
-from kingbus.source.keeper import SafetyRecorder, note_error, note_start
-from kingbus.source.status import Acknowledged, DumpFacts, SessionFacts
+from kingbus.source.keeper import (
+    SafetyRecorder,
+    record_safety_after_error,
+    record_semi_sync_off_at_start,
+)
+from kingbus.source.status import AcknowledgedPosition, DumpProgress, SessionSnapshot
 from tests.support.admin.fakes import Pair
 
 CONFIG = SourceConfig(addresses=["a:1"], started=True, semi_sync=True)
 ON = SemiSync(word="source", settings={"enabled": "ON"}, clients=1)
 OFF = replace(ON, settings={"enabled": "OFF"})
-USED = Acknowledged(is_used=True, file="bin.1", position=4)
+USED = AcknowledgedPosition(is_used=True, file="bin.1", position=4)
 
 
 @pytest.mark.parametrize("version", [12, 13])
@@ -27,7 +31,7 @@ async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
     state, receiver = pair.shared.state, pair.n1.receiver
     state.members[pair.n2.node.id] = MemberAttributes(command_version=version)
     await receiver.records.choose(SourceChoice(address="a:1"))
-    facts = SessionFacts(address="a:1")
+    facts = SessionSnapshot(address="a:1")
     keeper = SafetyRecorder(
         receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True
     )
@@ -55,7 +59,7 @@ async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
         await trio.sleep(1)
         pulses = (*facts.pulses, SourcePoll(read_only=False, semi_sync=semi_sync))
         facts = replace(
-            facts, pulses=pulses, dump=DumpFacts(quiet_seconds=quiet, acknowledged=USED)
+            facts, pulses=pulses, dump=DumpProgress(quiet_seconds=quiet, acknowledged=USED)
         )
         await keeper.note()
         found.append(logged())
@@ -64,7 +68,7 @@ async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
     assert state.choice.number == 1 + 7 * is_kept
 
     restarted = replace(receiver.info, has_semi_sync=True, semi_sync=False)
-    await note_start(receiver.records, CONFIG, restarted)
+    await record_semi_sync_off_at_start(receiver.records, CONFIG, restarted)
     assert ("restart" in state.choice.unsafe, logged()) == (is_kept, "unsafe" if is_kept else "")
-    await note_error(receiver.records)
+    await record_safety_after_error(receiver.records)
     assert (state.to_record().version == 13) == is_kept

@@ -3,13 +3,13 @@
 import pytest
 
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
-from kingbus.source.monitor.login_check import DENIED_SECONDS, LoginCheck
+from kingbus.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS, LoginCheck
 
 
 @pytest.mark.parametrize(
     ("error", "code", "pause"),
     [
-        (SourceLoginError("denied"), "source-password", DENIED_SECONDS[0]),
+        (SourceLoginError("denied"), "source-password", WRONG_PASSWORD_BACKOFF_SECONDS[0]),
         (SourcePrivilegeError("revoked"), "source-privilege", 60),
         (SourceRefusedError("locked"), "source-error", 60),
     ],

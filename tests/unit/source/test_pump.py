@@ -11,16 +11,16 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus import metrics
 from kingbus.binlog.errors import StreamEndedError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.semi_sync import acknowledgement
+from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.errors import KingbusError
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.source.stream.dated_stream import DatedStream
+from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import SessionOverError
-from kingbus.source.stream.pump import TICK_SECONDS, Pump, ReserveFullError
-from kingbus.state.command import COMMAND_VERSION, SKIP_VERSION
+from kingbus.source.stream.pump import FAST_PATH_SLICE_SECONDS, Pump, ReserveFullError
+from kingbus.state.command import COMMAND_VERSION, SOURCE_SKIP_VERSION
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 
@@ -58,7 +58,7 @@ class Session:
         self.begin_session()
         connection = SourceConnection(None, "source:3306", "repl", 1)
         connection._socket = ours
-        stream = DatedStream(
+        stream = TimestampedIngestStream(
             self.node.state.resume_point(),
             clock=lambda: self.file.time,
             is_understood=lambda: True,
@@ -115,7 +115,7 @@ class Session:
 
     def end(self) -> bytes:
         """The acknowledgement of all that the source has written."""
-        return acknowledgement(self.file.name, self.file.position)
+        return build_ack_packet(self.file.name, self.file.position)
 
 
 @contextlib.asynccontextmanager
@@ -163,7 +163,7 @@ async def test_receiver_metrics_eventually_count_all_received_events(autojump_cl
             await wait_all_tasks_blocked()
             assert isinstance(session.error, StreamEndedError)
         elif ending == "quiet":
-            await trio.sleep(TICK_SECONDS * 1.1)
+            await trio.sleep(FAST_PATH_SLICE_SECONDS * 1.1)
             assert since(before) == [3, 0, 3, 15, 3, 3]
     assert since(before) == [3, 0, 3, 15, 3, 3]
     assert all(meta.caught_up_time for _, meta, _ in session.node.batches()[1:])
@@ -174,7 +174,7 @@ async def test_transactions_that_an_idle_source_skipped_are_recorded(autojump_cl
     """Once a second heartbeat shows that it is the end, and if all members understand that."""
     async with caught_up() as session:
         state, file, start = session.node.state, session.file, session.file.position
-        session.version = SKIP_VERSION - is_mixed
+        session.version = SOURCE_SKIP_VERSION - is_mixed
         file.transaction(A, 1, INSERT)
         end = file.position
         for visible in (start, start if is_mixed else end, start if is_mixed else end):
@@ -237,7 +237,7 @@ async def test_the_first_waiting_commit_ends_the_pause_between_batches(autojump_
 async def test_events_received_before_a_connection_reset_are_stored(autojump_clock, count):
     async with caught_up(has_headers=False) as session:
         await session.send(b"".join(session.transaction() for _ in range(count)))
-        session.pump._connection.send_steady(b"unread, so that closing resets")
+        session.pump._connection.send_without_waiting(b"unread, so that closing resets")
         session.source.close()
         await trio.sleep(1)
         assert isinstance(session.error, SourceUnreachableError)
@@ -249,7 +249,7 @@ async def test_a_slow_commit_does_not_hold_up_the_next_batches(autojump_clock):
         session.node.is_holding = True
         for _ in range(12):
             await session.send(session.transaction())
-            await trio.sleep(TICK_SECONDS * 0.9)
+            await trio.sleep(FAST_PATH_SLICE_SECONDS * 0.9)
         assert session.node.under_way >= 8
         session.node.is_holding = False
         session.node.commit()
@@ -265,7 +265,7 @@ async def test_partly_sent_semi_sync_ack_is_completed_before_the_next_ack(autoju
         await session.send(session.transaction())
         first = session.end()
         await session.send(session.transaction())
-        await trio.sleep(TICK_SECONDS / 2)
+        await trio.sleep(FAST_PATH_SLICE_SECONDS / 2)
         assert session.node.under_way == 2
         session.node.commit()
         await wait_all_tasks_blocked()
@@ -315,7 +315,9 @@ async def test_receiver_times_out_when_the_source_sends_nothing(autojump_clock, 
         heard_at = trio.current_time()
         await trio.sleep(29)
         assert session.error is None
-        assert session.pump.waiting_since == pytest.approx(heard_at, abs=2 * TICK_SECONDS)
+        assert session.pump.waiting_since == pytest.approx(
+            heard_at, abs=2 * FAST_PATH_SLICE_SECONDS
+        )
         assert session.pump.is_behind == session.pump.stream.is_midway == (cut is not None)
         await trio.sleep(2)
         assert isinstance(session.error, SourceUnreachableError)

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.admin.api.schema import ExplainChoice
 from kingbus.source.choice.fitness import Judgement
-from kingbus.source.choice.reasons import reasons_for
+from kingbus.source.choice.reasons import explain_candidate_choice
 
 BEST = Judgement(verdict="ready", address="a:1", version="8.0.40")
 OTHER = replace(BEST, address="b:1")
@@ -29,20 +29,22 @@ OTHER = replace(BEST, address="b:1")
 def test_the_reason_given_against_a_server_is_the_criterion_that_ranks_it_lower(
     other: Judgement, reason: str
 ) -> None:
-    chosen, passed_over = reasons_for("a:1", [BEST, other], {})
+    chosen, passed_over = explain_candidate_choice("a:1", [BEST, other], {})
     rank = "the best of 2 fit candidates" if other.is_promotable else "the only fit candidate"
     assert chosen == f"a:1 is chosen as {rank}: it has caught up, and its priority is 50"
     assert passed_over == f"b:1 is not chosen: {reason}"
 
 
 def test_a_better_server_that_the_guard_excludes_gets_the_guards_reason() -> None:
-    chosen, passed_over = reasons_for("b:1", [BEST, OTHER], {"a:1": "it has just failed"})
+    chosen, passed_over = explain_candidate_choice(
+        "b:1", [BEST, OTHER], {"a:1": "it has just failed"}
+    )
     assert chosen.startswith("b:1 is chosen as the only fit candidate")
     assert passed_over == "a:1 is not chosen: it has just failed"
 
 
 def test_unexplained_candidate_choice_refers_to_the_guards_output() -> None:
-    assert reasons_for("b:1", [BEST, OTHER], {}) == [
+    assert explain_candidate_choice("b:1", [BEST, OTHER], {}) == [
         "b:1 is chosen for reasons that only the guard's output shows",
         "a:1 is not chosen: it is fit too, and has caught up",
     ]
@@ -50,6 +52,6 @@ def test_unexplained_candidate_choice_refers_to_the_guards_output() -> None:
 
 def test_candidate_choice_reasons_for_63_servers_fit_the_request_size_limit() -> None:
     unfit = [Judgement(verdict="unfit", address=f"h{at}:1", reason="x" * 9000) for at in range(62)]
-    reasons = reasons_for("a:1", [*unfit, BEST], {})
+    reasons = explain_candidate_choice("a:1", [*unfit, BEST], {})
     assert reasons[-1].startswith("not chosen either, and ranked last (46): h16:1, h17:1")
     ExplainChoice(candidate="a:1", replaces="s:1", reasons=reasons)

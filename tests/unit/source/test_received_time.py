@@ -20,9 +20,9 @@ async def test_a_batch_records_when_it_was_received(version: int, is_told: bool)
 def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
     """Fresh by the source's clock, which is a minute ahead."""
     catching_up = CaughtUpTracker(60)
-    catching_up.note_events(1000, 1000)
+    catching_up.record_event_timestamp(1000, 1000)
     assert not catching_up.is_over(1000)
-    catching_up.note_events(1001, 1061)
+    catching_up.record_event_timestamp(1001, 1061)
     assert catching_up.is_over(1002)
     assert not catching_up.is_over(1010)
     catching_up.note_heartbeat(1010)
@@ -34,7 +34,7 @@ def test_caught_up_tracker_distinguishes_a_clock_step_from_growing_lag(
     step: int, slower: float, is_over: bool
 ) -> None:
     catching_up = CaughtUpTracker(0)
-    catching_up.note_events(1000, 1000)
+    catching_up.record_event_timestamp(1000, 1000)
     for second in range(1, 30):
-        catching_up.note_events(1000 + second, int(1000 + second * (1 - slower)) - step)
+        catching_up.record_event_timestamp(1000 + second, int(1000 + second * (1 - slower)) - step)
     assert catching_up.is_over(1030) == is_over

@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user, stored_user
+from kingbus.accounts.users import new_user, user_from_stored_record
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql import server
@@ -28,7 +28,7 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
 )
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
 from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
@@ -65,7 +65,7 @@ async def test_changed_source_password_is_reported_while_the_dump_keeps_running(
             return [each.code for each in pull.receiver.status().problems]
 
         await pull.until_status("running")
-        source.server.set_users([stored_user(new_user("repl", "another"))])
+        source.server.set_users([user_from_stored_record(new_user("repl", "another"))])
         await pull.until(lambda: codes() == ["source-password"])
         assert pull.receiver.status().status == "running"
 
@@ -81,7 +81,7 @@ async def test_other_servers_are_watched_while_the_source_refuses_the_password()
     async with serving(other), pulling(source) as pull:
         pull.node.configure(pull.config(source.address, other.address))
         await pull.until_status("running")
-        source.server.set_users([stored_user(new_user("repl", "another"))])
+        source.server.set_users([user_from_stored_record(new_user("repl", "another"))])
         await pull.until(
             lambda: "source-password" in [each.code for each in pull.receiver.status().problems]
         )
@@ -897,7 +897,7 @@ async def test_every_mariadb_read_only_value_is_interpreted_correctly(
     async with serving(ScriptedSource(properties=properties)) as source:
         pull = Pull()
         config = pull.config(source.address, flavor="mariadb")
-        assert (await pull.receiver.ask_info(config, PASSWORD)).read_only == is_read_only
+        assert (await pull.receiver.query_server_info(config, PASSWORD)).read_only == is_read_only
 
 
 async def test_a_slow_login_fails_the_check_only_for_a_source_that_is_not_yet_configured(
@@ -935,7 +935,7 @@ async def test_a_password_sealed_with_another_key_is_an_error():
     async with pulling(source) as pull:
         await pull.until_status("running")
         foreign = pull.config(source.address)
-        foreign.password.CopyFrom(ClusterSecret.generate().seal("secret", SOURCE_PASSWORD))
+        foreign.password.CopyFrom(ClusterSecret.generate().seal("secret", SOURCE_PASSWORD_PURPOSE))
         pull.node.configure(foreign)
         await pull.until_status("error", "the stored password cannot be read")
 
@@ -1113,7 +1113,7 @@ async def test_a_paused_receiver_pulls_nothing_until_released():
     async with pulling(source) as pull:
         await pull.until_whole(file)
         with pull.receiver.held():
-            await pull.receiver.halted()
+            await pull.receiver.wait_until_suspended()
             await pull.until_status("stopped")
             entries, asked = len(pull.node.held.log.entries), len(source.requests)
             source.properties.executed = f"{A_TEXT}:1-3"
@@ -1143,7 +1143,7 @@ async def test_batches_in_flight_are_compared_before_a_session_resumes():
         source.send(*(event.event for event in file.events[events:]))
         await pull.until(lambda: pull.node.under_way == 1)
         with pull.receiver.held():
-            await pull.receiver.halted()
+            await pull.receiver.wait_until_suspended()
         await pull.until(lambda: pull.node.under_way == 2, "a session behind the batch")
         pull.node.is_holding = False
         pull.node.commit()

@@ -7,9 +7,13 @@ import pytest
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.source.monitor import safety
-from kingbus.source.monitor.safety import Safety
+from kingbus.source.monitor.safety import CommitSafety
 
-SAFE, UNKNOWN, UNSAFE = Safety(is_safe=True), Safety(), Safety(unsafe="it was off")
+SAFE, UNKNOWN, UNSAFE = (
+    CommitSafety(is_safe=True),
+    CommitSafety(),
+    CommitSafety(unsafe="it was off"),
+)
 FOR_GOOD = {"enabled": "ON", **SAFE_SETTINGS}
 TEN_SECONDS = FOR_GOOD | {"timeout": "10000"}
 NOT_ALONE = FOR_GOOD | {"wait_no_replica": "OFF"}
@@ -29,7 +33,9 @@ def test_commits_become_safe_only_once_the_relay_has_all_earlier_commits():
         (None, unsafe_commits_problem("a:1", None, others=0)),
         (True, False),
     ):
-        now = safety.with_semi_sync(before, holds=holds, breach=broken, has_caught_up=has_caught_up)
+        now = safety.assess_safety_with_semi_sync(
+            before, holds=holds, breach=broken, has_caught_up=has_caught_up
+        )
         if broken:
             assert not now.is_safe and "no semi-sync plugin" in now.unsafe
         else:
@@ -40,9 +46,9 @@ def test_without_semi_sync_commits_are_unsafe_and_lag_counts_as_data_loss():
     """A lag that hovers changes nothing, since each change is an entry of the log."""
     record, lost = UNKNOWN, []
     for lag in (0, 1, None, 4, 5, 4, None, 600, 1, 0, 4):
-        record = safety.without_semi_sync(record, seconds_behind=lag)
+        record = safety.assess_safety_when_async(record, seconds_behind=lag)
         lost.append(int(bool(record.unsafe)))
-        assert not safety.without_semi_sync(SAFE, seconds_behind=lag).is_safe, lag
+        assert not safety.assess_safety_when_async(SAFE, seconds_behind=lag).is_safe, lag
     assert lost == [0, 0, 0, 0, 1, 1, 1, 1, 1, 0, 0]
 
 
@@ -50,7 +56,7 @@ def test_a_former_source_stays_safe_only_while_it_blocks_its_commits():
     stopped = SourceConfig(semi_sync=True)
     for record, settings in itertools.product(RECORDS, SETTINGS):
         now, holds = choice(record, settings), record == SAFE and settings == FOR_GOOD
-        after = safety.after_error(now)
+        after = safety.assess_safety_after_error(now)
         assert (after.is_safe, bool(after.unsafe)) == (holds, not holds), now
         assert bool(safety.known_loss(now, stopped, unseen_seconds=11)) != holds, now
     assert not safety.known_loss(choice(SAFE, TEN_SECONDS), stopped, unseen_seconds=9)
@@ -77,8 +83,8 @@ def test_automatic_failover_requires_that_an_isolated_source_cannot_confirm_comm
     ):
         now, config = choice(record, settings), SourceConfig(started=started, semi_sync=asks)
         may = record == SAFE and settings == FOR_GOOD and started and asks
-        assert bool(safety.guard_obstacle(now, config)) != may, (now, config)
-    assert safety.guard_obstacle(choice(SAFE), None)
+        assert bool(safety.explain_no_automatic_failover(now, config)) != may, (now, config)
+    assert safety.explain_no_automatic_failover(choice(SAFE), None)
 
 
 @pytest.mark.parametrize(
@@ -87,9 +93,12 @@ def test_automatic_failover_requires_that_an_isolated_source_cannot_confirm_comm
 )
 def test_newly_promoted_source_inherits_its_predecessors_semi_sync_settings(own, predecessors, may):
     now = choice(SAFE, own, retired=[{"semi_sync": each} for each in predecessors])
-    assert bool(safety.guard_obstacle(now, SourceConfig(started=True, semi_sync=True))) != may
+    assert (
+        bool(safety.explain_no_automatic_failover(now, SourceConfig(started=True, semi_sync=True)))
+        != may
+    )
     assert bool(safety.known_loss(now, SourceConfig(semi_sync=True), unseen_seconds=11)) != may
-    assert safety.after_error(now).is_safe == may
+    assert safety.assess_safety_after_error(now).is_safe == may
 
 
 @pytest.mark.parametrize(
@@ -105,5 +114,8 @@ def test_a_restart_of_a_read_only_source_does_not_erase_its_settings(
     record, stored, is_enabled, is_kept
 ):
     now = choice(record, stored)
-    assert safety.keeps_settings(now, is_read_only=True, is_enabled=is_enabled) is is_kept
-    assert not safety.keeps_settings(now, is_read_only=False, is_enabled=is_enabled)
+    assert (
+        safety.should_keep_semi_sync_settings(now, is_read_only=True, is_enabled=is_enabled)
+        is is_kept
+    )
+    assert not safety.should_keep_semi_sync_settings(now, is_read_only=False, is_enabled=is_enabled)

@@ -28,7 +28,7 @@ class Sent:
     def __init__(self, data: bytes) -> None:
         self.data = data
 
-    def read_now(self, room: memoryview) -> int:
+    def read_without_waiting(self, room: memoryview) -> int:
         data, self.data = self.data, b""
         room[: len(data)] = data
         return len(data)

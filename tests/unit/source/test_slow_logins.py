@@ -37,7 +37,9 @@ async def test_the_wait_for_server_info_is_configurable(
 ) -> None:
     began = trio.current_time()
     with pytest.raises(SourceCheckError, match=f"within {seconds} s") as caught:
-        await pull.receiver.ask_info(pull.config(ADDRESS, connect_timeout=stored), PASSWORD)
+        await pull.receiver.query_server_info(
+            pull.config(ADDRESS, connect_timeout=stored), PASSWORD
+        )
     assert trio.current_time() - began > seconds - 0.1
     assert ("connect-timeout" in caught.value.hint) == (seconds < 15)
 
@@ -55,7 +57,10 @@ async def test_the_timeout_for_comparing_candidates_is_configurable(
 
 
 def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> None:
-    assert candidates.SLOW_SECONDS_MAX + candidates.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
+    assert (
+        candidates.SLOW_LOGIN_SECONDS_MAX + candidates.LAG_LOOKUP_SECONDS_MAX
+        < forwarding.FORWARDED_CALL_SECONDS_MAX
+    )
 
 
 async def test_a_failover_that_times_out_suggests_source_set(

@@ -5,25 +5,31 @@ import ssl
 import pymysql
 import pytest
 
-from kingbus.binlog.errors import OPERATOR_CODES, TEMPORARY_ERROR_CODES, error_packet
+from kingbus.binlog.errors import (
+    FATAL_SERVER_ERROR_CODES,
+    TEMPORARY_ERROR_CODES,
+    exception_for_err_packet,
+)
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.wire.driver_errors import error_of
+from kingbus.servers.wire.driver_errors import translate_pymysql_error
 
 
 @pytest.mark.parametrize("code", sorted(TEMPORARY_ERROR_CODES | {2003, 2006, 2013}))
 def test_transient_errors_are_retried(code):
     """At a login and in a dump; the server's own text is shown."""
-    error = error_of("s:3306", pymysql.err.OperationalError(code, "its text"))
+    error = translate_pymysql_error("s:3306", pymysql.err.OperationalError(code, "its text"))
     assert isinstance(error, SourceUnreachableError) and "its text" in str(error)
-    assert not error_packet(code, "HY000", "its text").fatal
+    assert not exception_for_err_packet(code, "HY000", "its text").fatal
 
 
-@pytest.mark.parametrize("code", sorted(OPERATOR_CODES | {1105, 1193, 2059, 2061}))
+@pytest.mark.parametrize("code", sorted(FATAL_SERVER_ERROR_CODES | {1105, 1193, 2059, 2061}))
 def test_permanent_source_errors_are_refusals_that_include_the_error_code(code):
     """With its number, by which it is found in the manual."""
-    error = error_of("s:3306", pymysql.err.OperationalError(code, "its text"))
+    error = translate_pymysql_error("s:3306", pymysql.err.OperationalError(code, "its text"))
     assert isinstance(error, SourceRefusedError) and f"its text (error {code})" in str(error)
-    assert error_packet(code, "HY000", "its text").fatal == (code in OPERATOR_CODES)
+    assert exception_for_err_packet(code, "HY000", "its text").fatal == (
+        code in FATAL_SERVER_ERROR_CODES
+    )
 
 
 def failed(cause, *, in_handshake=True):
@@ -37,7 +43,7 @@ def failed(cause, *, in_handshake=True):
                 wrapped.original_exception = error
             raise wrapped  # noqa: B904 - the context is what matters
     except pymysql.err.OperationalError as error:
-        return error_of("s:3306", error)
+        return translate_pymysql_error("s:3306", error)
 
 
 def tls(kind, reason=""):

@@ -5,15 +5,25 @@ from dataclasses import replace
 import pytest
 import trio
 
-from kingbus.source.spare import LEADER_CONNECTIONS, SPARES, allowed_spares
+from kingbus.source.spare import (
+    CONNECTIONS_NEEDED_BY_LEADER,
+    SPARE_CONNECTIONS_PER_VOTER,
+    count_allowed_spare_connections,
+)
 from tests.support.source.scripted_source import A_TEXT, SHORT, one_file, pulling, source_of
 
 
 @pytest.mark.parametrize("voters", [1, 3, 5])
 def test_spare_source_connections_leave_enough_of_the_user_limit_for_the_leader(voters):
-    assert allowed_spares(0, voters) == allowed_spares(100, voters) == SPARES
+    assert (
+        count_allowed_spare_connections(0, voters)
+        == count_allowed_spare_connections(100, voters)
+        == SPARE_CONNECTIONS_PER_VOTER
+    )
     for limit in range(1, 20):
-        assert limit - voters * allowed_spares(limit, voters) >= min(limit, LEADER_CONNECTIONS)
+        assert limit - voters * count_allowed_spare_connections(limit, voters) >= min(
+            limit, CONNECTIONS_NEEDED_BY_LEADER
+        )
 
 
 async def test_each_spare_connection_carries_one_dump_while_logins_fail():
@@ -24,7 +34,7 @@ async def test_each_spare_connection_carries_one_dump_while_logins_fail():
         assert await spare.is_read_only() is None
         await pull.until_whole(file)
         nursery.start_soon(spare.run, lambda: 1, lambda: True, trio.Event)
-        await pull.until(lambda: spare.answering == SPARES)
+        await pull.until(lambda: spare.answering == SPARE_CONNECTIONS_PER_VOTER)
         assert await spare.is_read_only() is not None
 
         pull.key = None  # without it, the password cannot be read

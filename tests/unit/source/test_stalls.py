@@ -8,7 +8,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.servers.semi_sync import SemiSync
 from kingbus.servers.server_info import SourcePoll
 from kingbus.source.monitor.lapses import missing_replicas_problem
-from kingbus.source.monitor.stalls import POLLS_KEPT, lost_acknowledgements, stall
+from kingbus.source.monitor.stalls import (
+    POLL_HISTORY_LENGTH,
+    detect_lost_acknowledgements,
+    diagnose_waiting_commits,
+)
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 NONE, SEVEN, EIGHT = GtidSet(), GtidSet.parse(f"{A}:7"), GtidSet.parse(f"{A}:8")
@@ -37,20 +41,20 @@ ALONE, HELD, LOGGING = pulse(clients=0), pulse(waiting=3), replace(PLAIN, loggin
         ([ALONE] * 2, False, NONE, "kingbus source set --semi-sync"),
         ([PLAIN, PLAIN, ALONE, ALONE], True, NONE, "kingbus source semi-sync on"),
         ([pulse(wait_for_replica_count="2")] * 2, True, NONE, "other semi-sync replicas"),
-        ([HELD] * POLLS_KEPT, True, NONE, "the members' disks"),
-        ([LOGGING] * POLLS_KEPT, False, SEVEN, "free space"),
+        ([HELD] * POLL_HISTORY_LENGTH, True, NONE, "the members' disks"),
+        ([LOGGING] * POLL_HISTORY_LENGTH, False, SEVEN, "free space"),
     ],
 )
 def test_stalled_commit_report_never_advises_disabling_semi_sync_or_killing_sessions(
     pulses, acknowledges, unsent, action
 ):
     """No advice releases them: that would confirm what the relay lacks."""
-    found = stall("a:1", pulses, acknowledges=acknowledges, unsent=unsent)
+    found = diagnose_waiting_commits("a:1", pulses, acknowledges=acknowledges, unsent=unsent)
     assert (found.code, found.subject) == ("commits-wait", "a:1") and action in found.action
     said = f"{found.action} {found.advice}".lower()
     assert not [each for each in ("set global", " off", "kill", "shut", "restart") if each in said]
     fenced = [*pulses[:-1], replace(pulses[-1], read_only=True)]
-    assert stall("a:1", fenced, acknowledges=acknowledges, unsent=unsent) is None
+    assert diagnose_waiting_commits("a:1", fenced, acknowledges=acknowledges, unsent=unsent) is None
 
 
 CALM = {
@@ -74,7 +78,10 @@ CALM = {
 def test_no_stall_is_reported_while_commits_proceed(acknowledges):
     for name, pulses in CALM.items():
         unsent = pulses[-1].logging if pulses else NONE
-        assert stall("a:1", pulses, acknowledges=acknowledges, unsent=unsent) is None, name
+        assert (
+            diagnose_waiting_commits("a:1", pulses, acknowledges=acknowledges, unsent=unsent)
+            is None
+        ), name
 
 
 def test_source_committing_without_its_semi_sync_replicas_is_reported():
@@ -86,10 +93,10 @@ def test_source_committing_without_its_semi_sync_replicas_is_reported():
 
 
 def test_acknowledgements_count_as_lost_only_if_one_would_have_changed_the_source():
-    found = {name for name, pulses in CALM.items() if lost_acknowledgements("a:1", pulses)}
+    found = {name for name, pulses in CALM.items() if detect_lost_acknowledgements("a:1", pulses)}
     assert not found
-    assert lost_acknowledgements("a:1", [HELD] * POLLS_KEPT).code == "commits-wait"
-    fallen_back = [pulse(is_waiting=False)] * POLLS_KEPT
-    assert lost_acknowledgements("a:1", fallen_back).code == "semi-sync-timed-out"
-    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * POLLS_KEPT
-    assert lost_acknowledgements("a:1", needs_another) is None
+    assert detect_lost_acknowledgements("a:1", [HELD] * POLL_HISTORY_LENGTH).code == "commits-wait"
+    fallen_back = [pulse(is_waiting=False)] * POLL_HISTORY_LENGTH
+    assert detect_lost_acknowledgements("a:1", fallen_back).code == "semi-sync-timed-out"
+    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * POLL_HISTORY_LENGTH
+    assert detect_lost_acknowledgements("a:1", needs_another) is None

@@ -8,12 +8,12 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE, rights_of
+from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE, rights_from_privileges
 from kingbus.mysql.errors import MySQLError
 from kingbus.security.requirement import NONE, Requirement
 from kingbus.sql.admin_statements import (
+    CHANGE_SOURCE_OPTION_NAMES,
     PRIVILEGES,
-    SOURCE_OPTIONS,
     AccountPassword,
     ChangeSource,
     ControlReplica,
@@ -112,26 +112,34 @@ def user(
             UserStatement(
                 action="grant",
                 users=(user("a"), user(None)),
-                rights=rights_of(("REPLICATION SLAVE", "REPLICATION CLIENT")),
+                rights=rights_from_privileges(("REPLICATION SLAVE", "REPLICATION CLIENT")),
             ),
         ),
         (
             "GRANT SELECT, BINLOG_ADMIN ON *.* TO a",
             UserStatement(
-                action="grant", users=(user("a"),), rights=rights_of(("SELECT", "BINLOG_ADMIN"))
+                action="grant",
+                users=(user("a"),),
+                rights=rights_from_privileges(("SELECT", "BINLOG_ADMIN")),
             ),
         ),
         (
             "GRANT ALL ON *.* TO a",
-            UserStatement(action="grant", users=(user("a"),), rights=rights_of(("ALL",))),
+            UserStatement(
+                action="grant", users=(user("a"),), rights=rights_from_privileges(("ALL",))
+            ),
         ),
         (
             "REVOKE SUPER ON *.* FROM a",
-            UserStatement(action="revoke", users=(user("a"),), rights=rights_of(("SUPER",))),
+            UserStatement(
+                action="revoke", users=(user("a"),), rights=rights_from_privileges(("SUPER",))
+            ),
         ),
         (
             "REVOKE ALL PRIVILEGES, GRANT OPTION FROM a",
-            UserStatement(action="revoke", users=(user("a"),), rights=rights_of(("ALL",))),
+            UserStatement(
+                action="revoke", users=(user("a"),), rights=rights_from_privileges(("ALL",))
+            ),
         ),
     ],
 )
@@ -236,7 +244,7 @@ DROP USER IF NOT EXISTS IDENTIFIED BY WITH GRANT REVOKE ON FROM OPTION SUPER SEL
 FLUSH LOGS BINARY CURRENT_USER IO_THREAD NULL REQUIRE SSL SUBJECT ISSUER AND
 'a' `a` @'%' @'10.%' @x a 1 2.5 ( ) , = * . *.* ;
 """
-words = st.sampled_from([*KNOWN.split(), *sorted(SOURCE_OPTIONS)[:8]])
+words = st.sampled_from([*KNOWN.split(), *sorted(CHANGE_SOURCE_OPTION_NAMES)[:8]])
 
 
 @given(st.lists(words, max_size=16))

@@ -9,8 +9,8 @@ from kingbus.accounts.users import (
     PROCESS,
     REPLICATION,
     RIGHTS_OF_PRIVILEGE,
-    privileges_of,
-    rights_of,
+    privileges_from_rights,
+    rights_from_privileges,
 )
 from kingbus.mysql.errors import MySQLError, access_denied
 from kingbus.sql.admin_statements import AccountPassword, UserStatement
@@ -310,9 +310,9 @@ def test_replaying_show_grants_output_gives_the_same_rights() -> None:
         {ADMIN, MONITOR},
         set(),
     ):
-        again = rights_of(privileges_of(rights))
+        again = rights_from_privileges(privileges_from_rights(rights))
         assert rights <= again
-        assert privileges_of(again) == privileges_of(rights)
+        assert privileges_from_rights(again) == privileges_from_rights(rights)
 
 
 @pytest.mark.parametrize(
@@ -325,7 +325,7 @@ def test_replaying_show_grants_output_gives_the_same_rights() -> None:
 )
 def test_privileges_that_tools_usually_request_do_not_make_an_administrator(manual: str) -> None:
     """The grants in the manuals of CDC clients and exporters are taken, and give no more."""
-    rights = rights_of(manual.split(", "))
+    rights = rights_from_privileges(manual.split(", "))
     assert ADMIN not in rights
     assert (REPLICATION in rights) == ("SLAVE" in manual)
 

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.functions import TABLE
+from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME
 from kingbus.sql.queries import answer
 from tests.support.replicas.served_properties import MemoryConnections
 from tests.support.sql.sessions import session
@@ -42,7 +42,9 @@ FORMS = (
 
 def larger(inner: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
     """Functions, operators and other forms of these expressions."""
-    functions = st.tuples(st.sampled_from(sorted(TABLE)), st.lists(inner, max_size=4))
+    functions = st.tuples(
+        st.sampled_from(sorted(SQL_FUNCTIONS_BY_NAME)), st.lists(inner, max_size=4)
+    )
     return st.one_of(
         functions.map(lambda call: f"{call[0].upper()}({', '.join(call[1])})"),
         st.tuples(inner, st.sampled_from(OPERATORS), inner).map(lambda each: f"({' '.join(each)})"),

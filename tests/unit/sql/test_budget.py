@@ -9,9 +9,15 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.budget import STEPS_PER_YIELD, Budget
+from kingbus.sql.budget import STEPS_PER_YIELD, StatementBudget
 from kingbus.sql.conditions import compare
-from kingbus.sql.gtid_functions import PIECE_CHARS, gtid_set, gtid_subtract, gtid_text, pieces
+from kingbus.sql.gtid_functions import (
+    PIECE_CHARS,
+    format_gtid_set_in_budget,
+    gtid_set,
+    gtid_subtract,
+    split_gtid_set_text,
+)
 from kingbus.sql.queries import answer
 from tests.support.replicas.served_properties import UUID, MemoryConnections
 from tests.support.sql.sessions import ask, error, session
@@ -176,10 +182,10 @@ def test_a_set_in_pieces_is_the_same_set(text: str) -> None:
     async def compared() -> None:
         whole = GtidSet.parse(text)
         together = GtidSet()
-        for piece in pieces(text):
+        for piece in split_gtid_set_text(text):
             together.update(GtidSet.parse(piece))
         assert together == whole
-        assert await gtid_text(whole, Budget()) == str(whole)
+        assert await format_gtid_set_in_budget(whole, StatementBudget()) == str(whole)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kingbus.sql.gtid_functions.PIECE_CHARS", 40)
@@ -190,10 +196,10 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
     """With tags behind it, and a second server."""
     text = f"{MANY}:tag:1-5, {UUID[:-1]}2:7,{UUID}:3"
     assert len(text) > 10 * PIECE_CHARS
-    found = await gtid_set(text, Budget())
+    found = await gtid_set(text, StatementBudget())
 
     assert found == GtidSet.parse(text)
-    assert await gtid_subtract(text, MANY, Budget()) == str(
+    assert await gtid_subtract(text, MANY, StatementBudget()) == str(
         GtidSet.parse(f"{UUID}:3:tag:1-5,{UUID[:-1]}2:7")
     )
 
@@ -202,16 +208,16 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
 async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     """Wherever the fault is."""
     with pytest.raises(MySQLError) as caught:
-        await gtid_set(wrong, Budget())
+        await gtid_set(wrong, StatementBudget())
     assert caught.value.code in {1772, 3170}
 
 
 async def test_statement_work_budget_sums_the_steps_of_all_operations() -> None:
     """Whoever draws from it, the sum counts."""
-    budget = Budget()
-    budget.spend(STEPS_PER_YIELD - 1, "one")
-    assert not budget.is_turn
-    budget.spend(1, "another")
-    assert budget.is_turn
+    budget = StatementBudget()
+    budget.charge_steps(STEPS_PER_YIELD - 1, "one")
+    assert not budget.should_yield
+    budget.charge_steps(1, "another")
+    assert budget.should_yield
     await budget.turn()
-    assert not budget.is_turn
+    assert not budget.should_yield

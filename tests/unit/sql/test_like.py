@@ -4,12 +4,12 @@ import sys
 from types import FrameType
 from typing import Any
 
-from kingbus.sql.conditions import Like
+from kingbus.sql.conditions import LikePattern
 
 
 def steps_of(pattern: str, text: str) -> int:
     """The lines of Python that a match executes; unlike time, the same on a busy machine."""
-    like, steps = Like(pattern), 0
+    like, steps = LikePattern(pattern), 0
 
     def note(_frame: FrameType, _event: str, _argument: object) -> Any:
         nonlocal steps

@@ -114,7 +114,7 @@ async def test_every_setup_statement_of_a_mysql_5_6_replica_is_answered() -> Non
     assert await ask("SET @slave_uuid= 'D0F3F452-e4f7-11f1-a295-02fc00000001'", on) is None
     assert on.user_variables.heartbeat_period_s == 30.000001024
     assert on.user_variables.replica_uuid == "d0f3f452-e4f7-11f1-a295-02fc00000001"
-    assert not on.user_variables.speaks_mariadb
+    assert not on.user_variables.uses_mariadb_dump_flags
 
 
 async def test_a_mariadb_replica_of_a_mysql_source_is_told_there_are_no_mariadb_gtids() -> None:
@@ -125,7 +125,7 @@ async def test_a_mariadb_replica_of_a_mysql_source_is_told_there_are_no_mariadb_
     assert await error("SELECT @@GLOBAL.gtid_domain_id", on) == 1193
     assert await error("SELECT binlog_gtid_pos('mdb-bin.000003',805)", on) == 1305
     assert await ask("SHOW VARIABLES LIKE 'rpl_semi_sync_master_enabled'", on) == []
-    assert on.user_variables.speaks_mariadb
+    assert on.user_variables.uses_mariadb_dump_flags
 
 
 async def test_a_mariadb_replica_of_a_mariadb_source_gets_its_domain_and_positions() -> None:

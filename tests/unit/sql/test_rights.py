@@ -56,7 +56,7 @@ def kind(statement: Statement) -> str:
 def test_privilege_test_examples_cover_every_statement_type() -> None:
     """A new one needs an example here."""
     known = {f"SHOW {what}" for what in ("variables", "status")}
-    known |= {f"SHOW {what}" for _, what in statements._SHOWS}
+    known |= {f"SHOW {what}" for _, what in statements._SHOW_KINDS_BY_KEYWORDS}
     known |= {*get_args(UserAction), *get_args(ControlReplica.__annotations__["action"])}
     others = set(get_args(Statement)) - {Show, UserStatement, ControlReplica}
     known |= {each.__name__ for each in others}

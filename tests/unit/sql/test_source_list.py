@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.sql.source_list import SourceNode, group_members
+from kingbus.sql.source_list import SourceNode, build_group_member_rows
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.sql.sessions import ask, session
 
@@ -30,13 +30,13 @@ def nodes(count: int) -> list[SourceNode]:
 
 def rows(told: list[SourceNode], chosen: str = "") -> dict[str, tuple[str, str]]:
     """State and role by host."""
-    made = group_members(told, SERVER, "9.7.0", chosen=chosen)
+    made = build_group_member_rows(told, SERVER, "9.7.0", chosen=chosen)
     return {str(row[2]): (str(row[4]), str(row[5])) for row in made}
 
 
 def has_quorum(told: list[SourceNode]) -> bool:
     """As a replica's monitor decides it."""
-    members = group_members(told, SERVER, "9.7.0")
+    members = build_group_member_rows(told, SERVER, "9.7.0")
     lost = sum(row[4] not in COUNTED for row in members)
     own = next(row[4] for row in members if row[1] == SERVER)
     return own in COUNTED and 2 * lost < len(members)

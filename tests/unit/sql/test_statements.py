@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.conditions import Like, compare
+from kingbus.sql.conditions import LikePattern, compare
 from kingbus.sql.statements import (
     Do,
     Kill,
@@ -360,8 +360,8 @@ def test_pathological_sql_input_parses_within_two_seconds(sql: str) -> None:
 
 
 def matches_like(pattern: str, text: str) -> bool:
-    like = Like(pattern)
-    return like.is_end(like.follow(text))
+    like = LikePattern(pattern)
+    return like.is_full_match(like.follow(text))
 
 
 def naive_like(pattern: str, text: str) -> bool:

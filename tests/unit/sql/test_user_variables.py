@@ -6,8 +6,8 @@ from kingbus.mysql import memory
 from kingbus.mysql.commands import GTID_SERVERS_MAX
 from kingbus.mysql.errors import MemoryExceededError, TooManyServersError
 from kingbus.sql.user_variables import (
-    ALL_BYTES_MAX,
     VALUE_BYTES_MAX,
+    VARIABLES_TOTAL_BYTES_MAX,
     TooManyVariablesError,
     UserVariables,
 )
@@ -47,7 +47,7 @@ def test_user_variable_names_count_towards_the_client_memory_limit(
 def test_user_variable_names_do_not_count_towards_the_4_mib_value_limit() -> None:
     """Values alone may have all 4 MiB."""
     variables = UserVariables()
-    for number in range(ALL_BYTES_MAX // VALUE_BYTES_MAX):
+    for number in range(VARIABLES_TOTAL_BYTES_MAX // VALUE_BYTES_MAX):
         variables.set(f"v{number}", "x" * VALUE_BYTES_MAX)
     with pytest.raises(TooManyVariablesError):
         variables.set("more", "x")

@@ -26,7 +26,7 @@ def test_audit_log_keeps_the_newest_lines_within_count_and_byte_limits(
     assert [line.index for line in state.audit] == [4, 5, 6, 7, 8]
     assert not added(state, 9, text="x" * 175)
     assert [line.time for line in state.audit] == [8, 9]
-    assert "longer than" in added(state, 10, text="x" * audit.LINE_BYTES_MAX)
+    assert "longer than" in added(state, 10, text="x" * audit.AUDIT_LINE_BYTES_MAX)
     again = RelayState.from_record(state.to_record())
     assert again.audit == state.audit
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.state.choice import FAILOVER, replaced
+from kingbus.state.choice import REASON_FAILOVER, replaced
 from kingbus.state.relay_state import RelayState
 
 
@@ -31,7 +31,7 @@ def test_receiver_session_is_accepted_only_for_the_chosen_source(state: RelaySta
     state = RelayState.from_record(state.to_record())
     assert not session(state, "a")
     next_one = replaced(
-        state.choice, state.executed, address="c:1", server_uuid="c", reason=FAILOVER
+        state.choice, state.executed, address="c:1", server_uuid="c", reason=REASON_FAILOVER
     )
     assert apply(state, source_choice=next_one) and not state.session
     assert not apply(state, source_choice=next_one), "it was made from an older choice"

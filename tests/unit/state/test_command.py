@@ -16,9 +16,9 @@ from kingbus.pb.command_pb2 import (
     UserChanges,
 )
 from kingbus.state.command import (
-    CAPTURE_VERSION,
     COMMAND_VERSION,
-    WILDCARDS_VERSION,
+    TABLE_WILDCARDS_VERSION,
+    USER_TABLE_FILTER_VERSION,
     MalformedCommandError,
     UnknownCommandVersionError,
     decode,
@@ -155,4 +155,6 @@ def test_table_filters_need_the_newer_command_version_only_for_wildcards_or_excl
     of_user.user_changes.users.add(name="cdc", tables=["x.y", text])
     of_choice.source_choice.filtered.add(server_uuid="a", tables=["x.y", text])
     for command in of_user, of_choice:
-        assert version_needed(command) == (WILDCARDS_VERSION if is_new else CAPTURE_VERSION)
+        assert version_needed(command) == (
+            TABLE_WILDCARDS_VERSION if is_new else USER_TABLE_FILTER_VERSION
+        )

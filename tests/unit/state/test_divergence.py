@@ -39,7 +39,7 @@ def test_old_files_are_not_continued_after_a_divergence_is_resolved() -> None:
     applied = held_whole()
     applied.apply(differs())
     applied.apply(differs(settled=True))
-    assert applied.state.epoch == 2 and not applied.state.holds_epoch
+    assert applied.state.epoch == 2 and not applied.state.has_file_of_current_source
 
 
 def test_a_divergence_is_kept_in_the_stored_state() -> None:

@@ -4,17 +4,21 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.state.choice import FAILOVER, replaced
-from kingbus.state.command import CANDIDATES_VERSION, INSTANCES_VERSION, version_of_choice
+from kingbus.state.choice import REASON_FAILOVER, replaced
+from kingbus.state.command import (
+    CANDIDATE_PRIORITY_VERSION,
+    INSTANCES_VERSION,
+    min_version_for_source_choice,
+)
 from kingbus.state.instances import (
     IllegalEditError,
     Instance,
     edit,
     instances_of,
+    list_sources_to_rejoin,
     note_rejoined,
     note_roles,
     remove,
-    to_rejoin,
 )
 
 
@@ -41,29 +45,29 @@ def test_instance_list_from_an_older_version_is_read_and_stays_backward_compatib
     assert [each.may_promote for each in entries(choice).values()] == [True, False, True]
     note_rejoined(choice, "c")
     remove(choice, "c:1")
-    choice = replaced(choice, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
-    assert version_of_choice(choice) < INSTANCES_VERSION
+    choice = replaced(choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
+    assert min_version_for_source_choice(choice) < INSTANCES_VERSION
 
 
 def test_failover_updates_the_source_and_former_source_roles():
     before = old_choice()
     edit(before, entries(before)["b:1"], {"identity": "b", "tls": {"SSL": "1"}})
-    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
     note_roles(before, choice)
     assert roles(choice) == {"b:1": "source", "a:1": "former-source", "c:1": "former-source"}
     assert entries(choice)["b:1"].tls == {"SSL": "1"}
     note_rejoined(choice, "a")
     assert entries(choice)["a:1"] == Instance(address="a:1", identity="a", may_promote=True)
-    assert version_of_choice(choice) == INSTANCES_VERSION
+    assert min_version_for_source_choice(choice) == INSTANCES_VERSION
 
 
 @pytest.mark.parametrize("found", [{"held": "it may have confirmed them"}, {"is_wiped": True}])
 def test_older_guards_are_not_told_to_rewind_a_server_that_is_left_to_the_operator(found):
     choice = old_choice()
     edit(choice, entries(choice)["c:1"], {"started": 1})
-    assert to_rejoin(choice) == ["c:1"]
+    assert list_sources_to_rejoin(choice) == ["c:1"]
     edit(choice, entries(choice)["c:1"], found)
-    assert to_rejoin(choice) == []
+    assert list_sources_to_rejoin(choice) == []
 
 
 def test_filtered_server_stays_suspect_until_it_is_reseeded():
@@ -98,12 +102,12 @@ def test_a_priority_survives_a_failover_a_seed_and_a_rejoin(priority):
     before = old_choice()
     assert entries(before)["a:1"].priority == 50
     edit(before, entries(before)["a:1"], {"priority": priority})
-    assert version_of_choice(before) == CANDIDATES_VERSION
-    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    assert min_version_for_source_choice(before) == CANDIDATE_PRIORITY_VERSION
+    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
     note_roles(before, choice)
     note_rejoined(choice, "a")
     edit(choice, entries(choice)["a:1"], {"role": "seeding"})
     edit(choice, entries(choice)["a:1"], {"role": "replica", "identity": "new"})
     assert entries(choice)["a:1"].priority == priority
     edit(choice, entries(choice)["a:1"], {"priority": 50})
-    assert version_of_choice(choice) == INSTANCES_VERSION
+    assert min_version_for_source_choice(choice) == INSTANCES_VERSION

@@ -6,9 +6,9 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
-from kingbus.state.choice import FAILOVER, replaced
-from kingbus.state.command import CHOICE_VERSION, decode, encode
-from kingbus.state.promotion import may_follow, open_promotion
+from kingbus.state.choice import REASON_FAILOVER, replaced
+from kingbus.state.command import SOURCE_CHOICE_VERSION, decode, encode
+from kingbus.state.promotion import get_unfinished_promotion, is_transition_allowed
 from kingbus.state.relay_state import RelayState
 
 STATES = ("begun", "switched", "done", "calling-off", "called-off")
@@ -23,17 +23,21 @@ def state_with(**fields):
 
 
 def test_promotion_state_transitions_only_move_forward():
-    steps = {pair for pair in itertools.product(STATES, STATES) if may_follow(*pair)}
+    steps = {pair for pair in itertools.product(STATES, STATES) if is_transition_allowed(*pair)}
     assert steps - {(each, each) for each in STATES} == {
         ("begun", "switched"),
         ("switched", "done"),
         ("begun", "calling-off"),
         ("calling-off", "called-off"),
     }
-    assert all(may_follow(each, each) and not may_follow("", each) for each in STATES)
-    found = [each for each in STATES if open_promotion(SourceChoice(promotion={"state": each}))]
+    assert all(
+        is_transition_allowed(each, each) and not is_transition_allowed("", each) for each in STATES
+    )
+    found = [
+        each for each in STATES if get_unfinished_promotion(SourceChoice(promotion={"state": each}))
+    ]
     assert found == ["begun", "switched", "calling-off"]
-    assert open_promotion(None) is open_promotion(SourceChoice()) is None
+    assert get_unfinished_promotion(None) is get_unfinished_promotion(SourceChoice()) is None
 
 
 @pytest.mark.parametrize("is_cut_off", [True, False])
@@ -51,7 +55,7 @@ def test_only_the_promotions_own_source_change_marks_it_as_switched(before, to, 
     """Nothing is known of the commits of any other server, and no guard may rewind the old one."""
     record = {"id": 1, "state": before, "candidate": "b:1", "is_cut_off": is_cut_off}
     choice = state_with(promotion=record, is_safe=True, is_guarded=True, incident="bin.1:9").choice
-    now = replaced(choice, GtidSet(), address=to, server_uuid="new", reason=FAILOVER)
+    now = replaced(choice, GtidSet(), address=to, server_uuid="new", reason=REASON_FAILOVER)
     assert (choice.promotion.state, now.promotion.state) == (before, after)
     assert now.is_safe == (after == "switched")
     assert now.retired[0].awaits_rejoin == (after == "switched" and is_cut_off)
@@ -80,9 +84,9 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
 )
 def test_older_members_refuse_only_promotion_records_they_cannot_fully_read(fields):
     """As an entry and in a snapshot, also after a change of the source."""
-    state, version = state_with(**fields), 13 if fields else CHOICE_VERSION
+    state, version = state_with(**fields), 13 if fields else SOURCE_CHOICE_VERSION
     assert decode(encode(Command(source_choice=state.choice)))[0].version == version
     record = state.to_record()
     assert record.version == version and RelayState.from_record(record).choice == state.choice
-    now = replaced(state.choice, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    now = replaced(state.choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
     assert decode(encode(Command(source_choice=now)))[0].version <= version

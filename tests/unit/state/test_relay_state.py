@@ -31,10 +31,10 @@ from kingbus.pb.command_pb2 import (
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state import batches, packed_sets
-from kingbus.state.batches import pack_closed
+from kingbus.state.batches import compress_closed_file_gtids
 from kingbus.state.changes import Changes
 from kingbus.state.command import COMMAND_VERSION, version_needed
-from kingbus.state.records import STATE_VERSION, UnknownStateVersionError, record_of
+from kingbus.state.records import STATE_VERSION, UnknownStateVersionError, build_state_record
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import (
     UUID_A,
@@ -244,8 +244,8 @@ def test_binlog_name_reused_in_a_later_epoch_gets_an_epoch_prefix() -> None:
         "e4-2-binlog.000001",
     ]
     last = applied.state.files[-1]
-    assert applied.state.served_name_after(last, "binlog.000002") == "binlog.000002"
-    found = applied.state.file_named("e3-binlog.000001")
+    assert applied.state.get_next_served_file_name(last, "binlog.000002") == "binlog.000002"
+    found = applied.state.find_file_by_name("e3-binlog.000001")
     assert found is not None and found.ordinal == 3
 
 
@@ -253,7 +253,7 @@ def test_the_name_in_a_rotate_event_is_stable_even_if_its_file_never_arrived() -
     """A relay of this relay must always read the same bytes, or its positions would not fit."""
     applied = opened()[0]
     first = applied.state.files[0]
-    assert applied.state.served_name_after(first, "binlog.000002") == "binlog.000002"
+    assert applied.state.get_next_served_file_name(first, "binlog.000002") == "binlog.000002"
     for epoch, name in ((2, "binlog.000002"), (3, "binlog.000002")):
         cutter = applied.session(epoch=epoch, uuid=UUID_B)
         other = BinlogFile(name, UUID_B, GtidSet())
@@ -261,9 +261,9 @@ def test_the_name_in_a_rotate_event_is_stable_even_if_its_file_never_arrived() -
 
     names = [row.served_name for row in applied.state.files]
     assert names == ["binlog.000001", "binlog.000002", "e3-binlog.000002"]
-    assert applied.state.served_name_after(first, "binlog.000002") == "binlog.000002"
+    assert applied.state.get_next_served_file_name(first, "binlog.000002") == "binlog.000002"
     second = applied.state.files[1]
-    assert applied.state.served_name_after(second, "binlog.000001") == "e2-binlog.000001"
+    assert applied.state.get_next_served_file_name(second, "binlog.000001") == "e2-binlog.000001"
 
 
 def test_a_skipped_stretch_is_a_gap_even_if_its_transaction_is_abandoned() -> None:
@@ -327,7 +327,7 @@ def test_binlog_file_row_is_closed_when_the_next_file_begins() -> None:
     )
     assert not begun.closed
     assert GtidSet.decode(begun.previous_gtids) == gtids("a:1-3")
-    before = applied.state.file_before
+    before = applied.state.find_start_file_for_gtids
     assert [before(gtids(s)).ordinal for s in ("", "a:1-2", "a:1-3", "a:1-3,b:1")] == [1, 1, 2, 2]
 
 
@@ -473,15 +473,18 @@ def test_packed_gtid_sets_give_the_same_state_as_unpacked_sets(
             applied.state,
             RelayState.from_record(applied.state.to_record(), applied.file_rows.values()),
         )
-        pack_closed(state)
+        compress_closed_file_gtids(state)
         for each in (state, restarted):
             assert each.digest() == bare.state.digest()
-            assert [each.whole_row(row) for row in each.files] == bare.state.files
+            assert [each.get_row_with_gtid_sets(row) for row in each.files] == bare.state.files
             for row, as_was in zip(each.files, bare.state.files, strict=True):
                 assert each.previous_gtids(row) == as_was.previous_gtids
                 assert not row.previous_gtids or row in (each.files[0], each.files[-1])
                 had = GtidSet.decode(as_was.previous_gtids)
-                assert each.file_before(had).ordinal == bare.state.file_before(had).ordinal
+                assert (
+                    each.find_start_file_for_gtids(had).ordinal
+                    == bare.state.find_start_file_for_gtids(had).ordinal
+                )
         mine, theirs = (each.apply(Command(purge=purge)) for each in (applied, bare))
         assert (mine.accepted, mine.file_rows) == (theirs.accepted, theirs.file_rows)
         for ordinal in mine.deleted_files:
@@ -500,7 +503,7 @@ def test_a_file_row_read_before_a_purge_still_yields_its_previous_gtids(
     assert row is not None and not row.previous_gtids
     before = state.previous_gtids(row)
     assert applied.apply(Command(purge=Purge(first_index=row.first_index))).accepted
-    assert state.previous_gtids(row) == before == state.whole_row(row).previous_gtids
+    assert state.previous_gtids(row) == before == state.get_row_with_gtid_sets(row).previous_gtids
 
 
 def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
@@ -515,13 +518,13 @@ def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
         file = BinlogFile(f"binlog.{number:06}", UUID_A, applied.state.executed.copy())
         file.transaction(number)
         assert applied.batch(cutter, file, packets_of(file.events)).accepted
-    pack_closed(applied.state)
+    compress_closed_file_gtids(applied.state)
     between = applied.state.files[1:-1]
     assert max(row.ByteSize() for row in between) < 1000
     for row in between:
         stored = applied.file_rows[row.ordinal]
         assert stored.ByteSize() > 2 * 16 * 20_000
-        assert applied.state.whole_row(row) == stored
+        assert applied.state.get_row_with_gtid_sets(row) == stored
         packed = applied.state.packed_sets._sets[row.ordinal]
         assert packed[1] is None, "the same bytes are kept once"
         assert len(packed[0]) * 4 < len(stored.previous_gtids)
@@ -1244,12 +1247,12 @@ def test_binlog_lookup_by_name_does_not_scan_the_file_list() -> None:
 
     rows, state.files = list(state.files), Unread(state.files)
     for row in rows:
-        assert state.file_named(row.served_name) is row
+        assert state.find_file_by_name(row.served_name) is row
     for row, following in pairwise(rows):
         if row.epoch == following.epoch:
-            assert state.served_name_after(row, following.name) == following.served_name
-    assert state.served_name_after(rows[-1], "binlog.000009") == "binlog.000009"
-    assert state.file_named("binlog.000009") is None
+            assert state.get_next_served_file_name(row, following.name) == following.served_name
+    assert state.get_next_served_file_name(rows[-1], "binlog.000009") == "binlog.000009"
+    assert state.find_file_by_name("binlog.000009") is None
 
 
 def test_the_hash_is_made_of_each_file_once_all_members_know_that() -> None:
@@ -1263,7 +1266,7 @@ def test_the_hash_is_made_of_each_file_once_all_members_know_that() -> None:
         return state.digest()
 
     def of_older_programs() -> str:
-        record = record_of(state)
+        record = build_state_record(state)
         record.ClearField("list_changes")
         parts = [record, *state.files[:-1]]
         return sha256(

@@ -6,16 +6,16 @@ from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import (
-    Need,
     Policy,
+    ReplicaRetentionNeed,
     RetentionClock,
     Usage,
+    compute_database_budget,
     decide,
-    index_share,
+    estimate_file_receive_times,
+    limit_segment_size,
     purge_before,
     purge_to,
-    received_by,
-    segment_bytes_within,
 )
 
 NOBODY_KEEPS = Policy(keep_seconds=0.5, files_min=1)
@@ -66,7 +66,7 @@ def worlds(draw):
     needs = draw(
         st.lists(
             st.builds(
-                Need,
+                ReplicaRetentionNeed,
                 replica=st.sampled_from("abcd"),
                 index=st.sampled_from(starts),
                 seen_seconds_ago=st.floats(0, 200),
@@ -88,7 +88,7 @@ def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
     disk, files, needs, policy = world
     made = decide(files, reserve_index=disk.first_needed(), policy=policy, needs=needs, now=1000.0)
     assert made.first in files
-    kept = disk.held_from(made.first.first_index)
+    kept = disk.count_retained_bytes_from(made.first.first_index)
     fits = kept <= disk.target
     if fits:
         at = len([start for start in disk.starts if start <= made.first.first_index]) - 1
@@ -101,7 +101,7 @@ def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
         )
         # A last segment that is fuller than a segment is one entry that is larger than it.
         too_full = max(0, disk.sizes[-1] - disk.segment_bytes)
-        assert left.footprint + disk.index_bytes <= disk.reserve_bytes + too_full
+        assert left.allocated_disk_bytes + disk.index_bytes <= disk.reserve_bytes + too_full
     else:
         assert made.first == files[-1] or made.first.first_index >= disk.starts[-1]
 
@@ -117,7 +117,7 @@ def test_no_more_goes_than_the_reserve_asks_for(world):
     assert bool(made.reason) == (at > 0)
     if at:
         assert made.reason == "reserve"
-        assert disk.held_from(files[at - 1].first_index) > disk.target
+        assert disk.count_retained_bytes_from(files[at - 1].first_index) > disk.target
 
 
 @given(worlds())
@@ -151,7 +151,7 @@ def test_the_distance_to_the_cut_says_when_it_comes(world, more):
     """The file stays while fewer bytes are added than predicted, and goes once more are added."""
     disk, files, _, _ = world
     index = files[0].first_index
-    left = disk.until_purged(index)
+    left = disk.bytes_until_purge(index)
     if not left or index >= disk.starts[-1]:
         return
     grown = Usage(
@@ -188,7 +188,7 @@ def test_disk_reserve_overrides_replica_needs_and_the_minimum_file_count():
     """An attached replica that needs the oldest file is cut off, and named."""
     disk = usage(400, 400, 50, reserve=900)
     files = rows(1, 11, 21)
-    need = Need(replica="r1", index=1, seen_seconds_ago=0)
+    need = ReplicaRetentionNeed(replica="r1", index=1, seen_seconds_ago=0)
     made = decide(
         files, reserve_index=disk.first_needed(), policy=Policy(files_min=9), needs=[need]
     )
@@ -209,7 +209,7 @@ def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
     policy = Policy(keep_seconds=10, replica_seconds=3600)
 
     def first(seen_seconds_ago):
-        need = Need(replica="r", index=11, seen_seconds_ago=seen_seconds_ago)
+        need = ReplicaRetentionNeed(replica="r", index=11, seen_seconds_ago=seen_seconds_ago)
         return decide(files, reserve_index=1, policy=policy, needs=[need], now=1000.0).first
 
     assert first(3599) == files[1]
@@ -219,7 +219,7 @@ def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
 def test_a_replica_that_needs_purged_files_does_not_block_purging():
     """It was cut off earlier."""
     files = rows(11, 21)
-    need = Need(replica="r", index=5, seen_seconds_ago=0)
+    need = ReplicaRetentionNeed(replica="r", index=5, seen_seconds_ago=0)
     policy = Policy(keep_seconds=1)
     made = decide(files, reserve_index=1, policy=policy, needs=[need], now=1000.0)
     assert (made.first, made.cut_off) == (files[1], ())
@@ -228,8 +228,8 @@ def test_a_replica_that_needs_purged_files_does_not_block_purging():
 def test_a_manual_purge_stops_before_files_that_are_being_read():
     """As in MySQL, what an attached replica reads stays, and what an absent one needs goes."""
     files = rows(1, 11, 21, 31)
-    reading = Need(replica="r", index=11, seen_seconds_ago=1)
-    away = Need(replica="s", index=1, seen_seconds_ago=60)
+    reading = ReplicaRetentionNeed(replica="r", index=11, seen_seconds_ago=1)
+    away = ReplicaRetentionNeed(replica="s", index=1, seen_seconds_ago=60)
     assert purge_to(files, files[3], [reading, away], 5).first == files[1]
     made = purge_to(files, files[3], [away], 5)
     assert (made.first, made.reason, made.cut_off) == (files[3], "by hand", ("s",))
@@ -251,7 +251,7 @@ def test_file_age_ignores_event_timestamps():
     files = rows(1, 11, 21, 31, times=(100, 110, 120, 130))
     for file, time in zip(files, (1, 10**9, 2, 3), strict=True):
         file.first_time = file.last_time = file.start.created = time
-    assert received_by(files, 200) == [100, 110, 120, 130]
+    assert estimate_file_receive_times(files, 200) == [100, 110, 120, 130]
 
 
 def test_a_forward_clock_jump_is_accepted_only_once_it_persists():
@@ -280,22 +280,22 @@ def test_a_forward_clock_jump_is_accepted_only_once_it_persists():
 def test_an_unknown_receive_time_is_estimated_from_other_files(times, found):
     """The time is never earlier than when the file was received, as far as other files show."""
     files = rows(1, 11, 21, 31, times=times)
-    assert received_by(files, 200) == found
+    assert estimate_file_receive_times(files, 200) == found
 
 
 @given(st.integers(2 << 20, 1 << 40), st.integers(1 << 20, 4 << 30))
 def test_segments_and_index_are_worth_keeping_apart(reserve, wanted):
     """Any reserve that is not tiny has room for four segments and its index."""
-    size = segment_bytes_within(reserve, wanted)
+    size = limit_segment_size(reserve, wanted)
     assert size <= wanted
-    assert index_share(reserve) <= reserve // 4
+    assert compute_database_budget(reserve) <= reserve // 4
     if reserve >= 8 << 20:
-        assert 4 * size + index_share(reserve) <= reserve
+        assert 4 * size + compute_database_budget(reserve) <= reserve
 
 
 def test_index_disk_share_is_64_mib_plus_two_percent_of_the_reserve():
     """The share is as designed, except for small reserves."""
-    assert index_share(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
-    assert index_share(48 << 20) == 12 << 20
-    assert segment_bytes_within(48 << 20, 8 << 20) == 8 << 20
-    assert segment_bytes_within(20 << 30, 256 << 20) == 256 << 20
+    assert compute_database_budget(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
+    assert compute_database_budget(48 << 20) == 12 << 20
+    assert limit_segment_size(48 << 20, 8 << 20) == 8 << 20
+    assert limit_segment_size(20 << 30, 256 << 20) == 256 << 20

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.contents import RelayContents
-from kingbus.state.rising_names import RisingNames
-from kingbus.state.used_names import UsedNames
+from kingbus.state.rising_names import MonotonicFileNames
+from kingbus.state.used_names import UsedBinlogNames
 
 
-def rising_names(used: Mapping[str, int]) -> RisingNames:
-    return RisingNames(UsedNames(used.items()))
+def rising_names(used: Mapping[str, int]) -> MonotonicFileNames:
+    return MonotonicFileNames(UsedBinlogNames(used.items()))
 
 
 def names_of(used: Mapping[str, int]) -> list[str]:

@@ -7,14 +7,27 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.state import suspects
-from kingbus.state.choice import FAILOVER, replaced, with_restored
-from kingbus.state.command import SUSPECTS_VERSION, version_of_choice
-from kingbus.state.instances import Instance, edit, instances_of, mark_wipes, remove, stays_closed
-from kingbus.state.suspects import Sighting, Verification, note_sighting, record_of, suspect_of
+from kingbus.state.choice import REASON_FAILOVER, record_restored_server, replaced
+from kingbus.state.command import SUSPECT_SERVERS_VERSION, min_version_for_source_choice
+from kingbus.state.instances import (
+    Instance,
+    edit,
+    instances_of,
+    mark_wiped_servers_suspect,
+    remove,
+    stays_closed,
+)
+from kingbus.state.suspects import (
+    ServerObservation,
+    Verification,
+    find_server_record,
+    get_suspect_reason,
+    note_sighting,
+)
 
 LAX = "innodb_flush_log_at_trx_commit=0"
 FILTER = "Replicate_Ignore_Table=shop.orders"
-REPLICA = Sighting(identity="b", address="b:1", started=100, omissions="")
+REPLICA = ServerObservation(identity="b", address="b:1", started=100, omissions="")
 MISTAKE = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:7")
 
 
@@ -27,9 +40,11 @@ def choice():
 
 
 def verify(choice, identity="b", **fields):
-    number = record_of(choice, identity).suspect_number
+    number = find_server_record(choice, identity).suspect_number
     given = {"against": "a", "suspect_number": number, "difference": "", "is_complete": True}
-    return suspects.note_verification(choice, Verification(identity=identity, **given | fields), 5)
+    return suspects.record_verification_result(
+        choice, Verification(identity=identity, **given | fields), 5
+    )
 
 
 @pytest.mark.parametrize(
@@ -48,26 +63,26 @@ def test_restart_marks_a_server_suspect_unless_it_provably_lost_nothing(
 ):
     note_sighting(choice, replace(REPLICA, lax_flushing=before))
     note_sighting(choice, replace(REPLICA, started=200, lax_flushing=after, shutdown=shutdown))
-    assert (LAX in suspect_of(choice, "b")) == is_marked
-    assert record_of(choice, "b").started == 200
+    assert (LAX in get_suspect_reason(choice, "b")) == is_marked
+    assert find_server_record(choice, "b").started == 200
 
 
 def test_restarted_server_stays_unexamined_until_its_shutdown_is_inspected(choice):
     note_sighting(choice, replace(REPLICA, lax_flushing=LAX, binlog="bin.1"))
     restarted = replace(REPLICA, started=200, binlog="bin.2")
     note_sighting(choice, restarted)
-    record = record_of(choice, "b")
+    record = find_server_record(choice, "b")
     assert (record.suspect, record.binlog) == ("", "bin.1")
-    assert suspects.suspicion_of(choice, "b") == suspects.UNEXAMINED
+    assert suspects.describe_data_loss_risk(choice, "b") == suspects.UNEXAMINED_RESTART_WARNING
     note_sighting(choice, replace(restarted, shutdown="last-orderly"))
-    assert not suspects.suspicion_of(choice, "b")
+    assert not suspects.describe_data_loss_risk(choice, "b")
 
 
 def test_an_orderly_restart_does_not_excuse_an_earlier_unexamined_one(choice):
     for started, shutdown in ((100, None), (200, None), (300, None), (300, "last-orderly")):
         seen = replace(REPLICA, lax_flushing=LAX, started=started, shutdown=shutdown)
         note_sighting(choice, seen)
-    assert LAX in suspect_of(choice, "b")
+    assert LAX in get_suspect_reason(choice, "b")
 
 
 def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice):
@@ -76,88 +91,90 @@ def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice)
     note_sighting(choice, restarted)
     verify(choice)
     note_sighting(choice, restarted)
-    assert not suspects.suspicion_of(choice, "b")
+    assert not suspects.describe_data_loss_risk(choice, "b")
 
 
 def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choice):
     verify(choice)
     suspects.mark(choice, "b", "it has crashed")
     verify(choice, difference="shop.orders differs")
-    record = record_of(choice, "b")
+    record = find_server_record(choice, "b")
     assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
 
 
 def test_a_server_that_is_not_a_candidate_is_not_used_as_a_reference(choice):
     edit(choice, instances_of(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
-    assert not suspect_of(choice, "b")
+    assert not get_suspect_reason(choice, "b")
 
 
 def test_a_suspect_mark_survives_its_cause_an_address_change_and_a_failover(choice):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
     remove(choice, "b:1")
-    choice = replaced(choice, GtidSet(), address="c:1", server_uuid="c", reason=FAILOVER)
+    choice = replaced(choice, GtidSet(), address="c:1", server_uuid="c", reason=REASON_FAILOVER)
     edit(choice, Instance(address="moved:1"), {"identity": "b", "role": "replica"})
     assert FILTER in {each.address: each for each in instances_of(choice, None)}["moved:1"].suspect
-    assert version_of_choice(choice) == SUSPECTS_VERSION
+    assert min_version_for_source_choice(choice) == SUSPECT_SERVERS_VERSION
     for role in ("seeding", "replica"):
         edit(choice, instances_of(choice, None)[1], {"role": role})
-    assert not suspect_of(choice, "b")
+    assert not get_suspect_reason(choice, "b")
 
 
 def test_replication_filter_on_the_source_does_not_mark_the_source_suspect(choice):
     note_sighting(choice, replace(REPLICA, identity="a", address="a:1", omissions=FILTER))
-    assert not suspect_of(choice, "a")
+    assert not get_suspect_reason(choice, "a")
 
 
 def test_adding_a_wiped_server_again_does_not_clear_its_mark(choice):
     edit(choice, instances_of(choice, None)[0], {"is_wiped": True})
-    assert suspect_of(choice, "b") == suspects.WIPED, "as version 0.4.0 has stored it"
-    mark_wipes(choice)
+    assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON, (
+        "as version 0.4.0 has stored it"
+    )
+    mark_wiped_servers_suspect(choice)
     edit(choice, instances_of(choice, None)[0], {"role": "replica"})
-    assert suspect_of(choice, "b") == suspects.WIPED
+    assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON
 
 
 def test_a_recovered_server_is_suspect_until_it_is_the_source_and_then_the_others_are(choice):
-    before = with_restored(choice, "b", MISTAKE)
-    assert suspect_of(before, "b") == suspects.LEFT_OUT
-    after = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    before = record_restored_server(choice, "b", MISTAKE)
+    assert get_suspect_reason(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
+    after = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
     after.left_out = MISTAKE.encode()
-    suspects.note_left_out(before, after)
-    assert [bool(suspect_of(after, each)) for each in "bc"] == [False, True]
+    suspects.mark_servers_with_extra_rows(before, after)
+    assert [bool(get_suspect_reason(after, each)) for each in "bc"] == [False, True]
 
 
 def test_a_complete_comparison_clears_the_mark_and_records_the_time(choice):
     choice.filtered.add(server_uuid="b", user="cdc")
     suspects.mark(choice, "b", "it has crashed")
     assert "no longer suspect" in verify(choice)
-    assert (suspect_of(choice, "b"), record_of(choice, "b").verified_at) == ("", 5)
+    assert (get_suspect_reason(choice, "b"), find_server_record(choice, "b").verified_at) == ("", 5)
 
 
 @pytest.mark.parametrize("obstacle", ["some tables", "suspect reference", "marked", "filter"])
 def test_inconclusive_data_comparison_does_not_clear_the_suspect_mark(choice, obstacle):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
-    number = record_of(choice, "b").suspect_number
+    number = find_server_record(choice, "b").suspect_number
     if obstacle != "filter":
         note_sighting(choice, REPLICA)
         number += obstacle != "marked"
     if obstacle == "suspect reference":
         suspects.mark(choice, "a", "it has crashed")
     verify(choice, suspect_number=number, is_complete=obstacle != "some tables")
-    assert FILTER in suspect_of(choice, "b")
-    assert not record_of(choice, "b").verified_at
+    assert FILTER in get_suspect_reason(choice, "b")
+    assert not find_server_record(choice, "b").verified_at
 
 
 def test_data_difference_marks_the_replica_suspect_rather_than_the_source(choice):
     verify(choice, "a", against="b", difference="shop.orders differs")
-    assert [suspect_of(choice, each) for each in "ab"] == ["", "shop.orders differs"]
+    assert [get_suspect_reason(choice, each) for each in "ab"] == ["", "shop.orders differs"]
     verify(choice, "c", against="b", difference="shop.orders differs")
-    assert not suspect_of(choice, "c")
+    assert not get_suspect_reason(choice, "c")
 
 
 def test_a_suspect_source_stays_read_only_until_it_was_seen_in_use(choice):
-    source = Sighting(identity="a", address="a:1", started=100, lax_flushing=LAX)
+    source = ServerObservation(identity="a", address="a:1", started=100, lax_flushing=LAX)
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))
     assert stays_closed(choice)
@@ -167,7 +184,7 @@ def test_a_suspect_source_stays_read_only_until_it_was_seen_in_use(choice):
 
 def test_full_suspect_table_raises_instead_of_evicting_a_suspect_server(choice):
     note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
-    for number in range(suspects.RECORDS_MAX):
+    for number in range(suspects.SERVER_RECORDS_MAX):
         suspects.mark(choice, f"server-{number}", "it has crashed")
     with pytest.raises(suspects.TooManySuspectsError):
         suspects.mark(choice, "b", "it has crashed")

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.command import NAME_RUNS_VERSION, channel_of, version_needed
+from kingbus.state.command import FILE_NAME_RANGES_VERSION, get_command_channel, version_needed
 from kingbus.state.relay_state import RelayState
-from kingbus.state.used_names import EpochFiles, UsedNames
+from kingbus.state.used_names import EpochFiles, UsedBinlogNames
 from tests.support.relay_logs import Cutter, batch_command, packets_of, session_command
 from tests.support.state.applied_commands import file_a
 
@@ -35,12 +35,12 @@ def test_runs_answer_like_a_list_of_all_names(
 ) -> None:
     listed = sorted(epochs.items()) if is_sorted else list(epochs.items())
     order = [name for name, _ in listed]
-    used = UsedNames.from_runs(UsedNames(listed).runs)
+    used = UsedBinlogNames.from_runs(UsedBinlogNames(listed).runs)
     assert list(used.items()) == listed
     assert [used.name(used.ordinal(name)) for name in order] == order
     assert not any(name in used for name in others.keys() - epochs.keys())
     for count in range(len(listed) + 1):
-        resumed = UsedNames.from_runs(used.runs_before(count + 1))
+        resumed = UsedBinlogNames.from_runs(used.list_name_ranges_before(count + 1))
         assert list(resumed) == order[:count]
         for name, epoch in listed[count:]:
             resumed.add(name, epoch)
@@ -48,7 +48,7 @@ def test_runs_answer_like_a_list_of_all_names(
 
 
 def test_purged_files_of_the_epoch_are_known_by_the_sources_names() -> None:
-    used = UsedNames([("b.1", 1), ("b.2", 1), ("e2-b.2", 2), ("b.3", 2), ("b.4", 2)])
+    used = UsedBinlogNames([("b.1", 1), ("b.2", 1), ("e2-b.2", 2), ("b.3", 2), ("b.4", 2)])
     files = EpochFiles(used, 2, {"b.4": 77})
     used.add("b.5", 2)
     assert files == {"b.2": 0, "b.3": 0, "b.4": 77}
@@ -141,7 +141,7 @@ def test_the_size_of_the_state_does_not_depend_on_the_number_of_files(
     assert relay.snapshot().ByteSize() < limit
     relay.check_other_members()
     newest = relay.state.files[-1]
-    assert relay.state.file_named(relay.state.rising_names.of(newest)) is newest
+    assert relay.state.find_file_by_name(relay.state.rising_names.of(newest)) is newest
 
 
 def test_names_are_listed_for_older_members_until_the_command_packs_them() -> None:
@@ -150,17 +150,17 @@ def test_names_are_listed_for_older_members_until_the_command_packs_them() -> No
     relay.fail_over(0, range(1, 1151), only_names=True)
     relay.fail_over(0, range(1151, 1201))
     listed = relay.state.to_record()
-    assert relay.state.should_pack_names
-    assert listed.version < NAME_RUNS_VERSION and not listed.name_runs
+    assert relay.state.should_compact_file_names
+    assert listed.version < FILE_NAME_RANGES_VERSION and not listed.name_runs
     assert list(listed.names_used) == [f"mysql-bin.{number:06}" for number in range(1, 1201)]
     assert list(listed.name_epochs) == [1] * 1150 + [2] * 50
-    assert relay.snapshot().version < NAME_RUNS_VERSION
+    assert relay.snapshot().version < FILE_NAME_RANGES_VERSION
     relay.check_other_members()
 
     relay.apply(PACK)
-    assert not relay.state.should_pack_names
+    assert not relay.state.should_compact_file_names
     for record in (relay.state.to_record(), relay.snapshot()):
-        assert record.version == NAME_RUNS_VERSION
+        assert record.version == FILE_NAME_RANGES_VERSION
         assert len(record.name_runs) == 2 and not record.names_used
     relay.check_other_members()
     relay.fail_over(1, range(1170, 1230))
@@ -170,7 +170,7 @@ def test_names_are_listed_for_older_members_until_the_command_packs_them() -> No
 
 def test_pack_names_command_applies_only_to_its_own_channel() -> None:
     command, state = Command(pack_names=PackNames(channel=2)), RelayState(channel=2)
-    assert (channel_of(command), version_needed(command)) == (2, NAME_RUNS_VERSION)
+    assert (get_command_channel(command), version_needed(command)) == (2, FILE_NAME_RANGES_VERSION)
     assert not state.apply(1, PACK).accepted
     assert state.apply(2, command).checkpoint
     assert RelayState.from_record(state.to_record()).packs_names

@@ -15,13 +15,13 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.statements import Action, judge
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.mistakes.log.later_ddl import LaterDdl
+from kingbus.procedures.mistakes.log.later_ddl import DdlStatementReader
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake, TableChanges
-from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.recovery.dependence import Tracer
-from kingbus.search.criteria import Criteria
-from kingbus.search.descriptions import Description, TableMapCache
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
+from kingbus.recovery.dependence import DependencyTracer
+from kingbus.search.criteria import SearchCriteria
+from kingbus.search.descriptions import TableMapCache, TransactionSummary
 from kingbus.statements.reader import ANSI_QUOTES, MSSQL, NO_BACKSLASH_ESCAPES, UTF8
 from kingbus.statements.statement import Table
 from tests.support.spelling import KEYWORDS, SPELLINGS
@@ -93,7 +93,7 @@ def query(text: str, sql_mode: int = 0) -> bytes:
 
 
 def search_finds(table: Table, event: bytes) -> bool:
-    description = Description(TableMapCache(), Criteria(tables=(table,)))
+    description = TransactionSummary(TableMapCache(), SearchCriteria(tables=(table,)))
     description.take(event)
     return description.matches
 
@@ -107,7 +107,7 @@ def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
 
 
 def recovery_warns(table: Table, event: bytes) -> bool:
-    tracer = Tracer()
+    tracer = DependencyTracer()
     tracer.begin(left_out="0-1-1")
     tracer.take(query(f"DROP TABLE `{table.name}`"))
     later = tracer.begin()
@@ -116,14 +116,14 @@ def recovery_warns(table: Table, event: bytes) -> bool:
 
 
 def undo_heeds(table: Table, event: bytes) -> bool:
-    mistake, ddl = Mistake(io.BytesIO()), LaterDdl([{"gtid": "0-1-2"}])
+    mistake, ddl = Mistake(io.BytesIO()), DdlStatementReader([{"gtid": "0-1-2"}])
     mistake.uses[table] = TableChanges(turn=1)
     later = LaterLog(mistake, ())
     later.cutter.has_checksums = False
     later.cutter.take(event)
     ddl.begin("0-1-2", has_checksums=False)
     ddl.take(event)
-    course = Timeline(ddl.logged).course(table, 0)
+    course = DdlTimeline(ddl.logged).course(table, 0)
     return table in later.unread or bool(course.steps)
 
 

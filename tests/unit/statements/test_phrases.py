@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.statements.phrases import Phrase
+from kingbus.statements.phrases import SearchPhrase
 from tests.support.changes import run
 from tests.support.recovery.searches import found, new_file
 from tests.support.relay_node import RelayNode
@@ -62,7 +62,7 @@ async def test_typed_phrases_match_logged_statements(
 
 @given(st.text("aB.`' /*!;-#\\(", min_size=1))
 def test_the_prefilter_asks_only_for_words_that_were_typed(typed: str) -> None:
-    phrase = Phrase(typed)
+    phrase = SearchPhrase(typed)
     assert all(word in typed.lower() for word in phrase.words)
     assert phrase.is_in(f"x{typed}x", "a")
     phrase.is_in(" ".join(phrase.words), "a")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.statements.reach import Reach, reach_of
+from kingbus.statements.reach import ReferencedObjects, reach_of
 from kingbus.statements.reader import TOKENS_MAX
 from kingbus.statements.statement import read_statement
 from tests.support.spelling import SPELLINGS
@@ -10,7 +10,7 @@ from tests.support.spelling import SPELLINGS
 ROWS = "INSERT INTO o VALUES " + "(1,'a')," * (TOKENS_MAX // 5)
 
 
-def reach(text: str) -> Reach:
+def reach(text: str) -> ReferencedObjects:
     return reach_of(read_statement(text, "s"))
 
 
@@ -47,7 +47,7 @@ def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None
 
 
 def test_function_call_detection_is_accurate_in_very_long_inserts() -> None:
-    assert reach(ROWS + "(2,'b')") == reach(ROWS + "(2,NOW())") == Reach()
+    assert reach(ROWS + "(2,'b')") == reach(ROWS + "(2,NOW())") == ReferencedObjects()
     assert reach(ROWS + "(2,f())").functions
 
 

@@ -15,13 +15,13 @@ from kingbus.raft.types import Entry, EntryType, entry_size
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import (
     COMPRESSED,
-    FORM_BYTES_MAX,
-    PLAIN_AT_REST,
+    ENCODING_OVERHEAD_BYTES_MAX,
+    PLAIN_LOG_ENCODING,
     SEALED,
-    AtRest,
+    EntryEncoder,
     Keyring,
-    Packer,
-    RestKey,
+    LogEncodingSettings,
+    LogEncryptionKey,
     decode_record_body,
 )
 from kingbus.storage.errors import (
@@ -32,7 +32,7 @@ from kingbus.storage.errors import (
 )
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.record import HEADER, HEADER_BYTES, RecordKind
+from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind
 from kingbus.storage.segment import read_header
 from kingbus.storage.verify import verify_log
 from tests.support.storage.logs import Logs, append, commit, entry
@@ -40,7 +40,7 @@ from tests.support.storage.observation import FORMS, KEY
 
 NO_LIMIT = 1 << 60
 SECRET = ClusterSecret.of(bytes(range(32)))
-OTHER_KEY = RestKey.of(ClusterSecret.of(bytes(32)))
+OTHER_KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
 COMPRESSES, SEALS, BOTH = FORMS[1:]
 TEXT = b"a customer's name, an address, a number of a card; " * 20
 OPENING = {"segment_bytes": 64 << 10, "cache_bytes": 0}
@@ -52,7 +52,7 @@ def records(logs, path):
     header = read_header(logs.disk, logs.disk.open(path), path)
     at, found = header.size, []
     while at + HEADER_BYTES <= len(data):
-        fields = HEADER.unpack_from(data, at)
+        fields = RECORD_HEADER_STRUCT.unpack_from(data, at)
         if not fields[0]:
             break
         body = data[at + HEADER_BYTES : at + HEADER_BYTES + fields[3]]
@@ -70,13 +70,13 @@ def put_body(logs, path, record, body):
     data[at + HEADER_BYTES : at + HEADER_BYTES + len(body)] = body
     fields = [*fields[:2], crc32(body), *fields[3:]]
     while True:
-        rest = HEADER.pack(*fields)[4:]
+        rest = RECORD_HEADER_STRUCT.pack(*fields)[4:]
         crc = crc32(rest)
         data[at : at + HEADER_BYTES] = struct.pack("<I", crc) + rest
         at += HEADER_BYTES + fields[3]
         if not any(data[at : at + HEADER_BYTES]):
             return
-        fields = list(HEADER.unpack_from(data, at))
+        fields = list(RECORD_HEADER_STRUCT.unpack_from(data, at))
         fields[1] = crc
 
 
@@ -132,7 +132,12 @@ def test_a_size_limit_counts_decoded_bytes_not_stored_bytes(logs, form):
 
 def test_compressed_or_encrypted_entries_are_not_sent_straight_from_the_file(logs):
     """Entries of such segments have to be read; those written before and after need not be."""
-    for form, index in ((PLAIN_AT_REST, 1), (COMPRESSES, 2), (SEALS, 3), (PLAIN_AT_REST, 4)):
+    for form, index in (
+        (PLAIN_LOG_ENCODING, 1),
+        (COMPRESSES, 2),
+        (SEALS, 3),
+        (PLAIN_LOG_ENCODING, 4),
+    ):
         store = logs.open(segment_bytes=64 << 10, at_rest=form, keys=Keyring([KEY]))
         append(store, entry(index, TEXT))
         store.close()
@@ -178,7 +183,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
     ("before", "after"),
     [
         pair
-        for pair in pairwise([*FORMS, PLAIN_AT_REST])
+        for pair in pairwise([*FORMS, PLAIN_LOG_ENCODING])
         if len({(form.transforms, form.key_id) for form in pair}) == 2
     ],
 )
@@ -279,7 +284,7 @@ def test_encrypted_entries_leave_no_plaintext_in_the_files(logs, form):
         assert data[:8] not in whole
         assert data[-8:] not in whole
         assert struct.pack("<I", crc32(data)) not in whole
-    assert RestKey.of(SECRET) == KEY
+    assert LogEncryptionKey.of(SECRET) == KEY
     for key in (SECRET.key, KEY.key):
         assert key not in whole
         assert key.hex().encode() not in whole
@@ -305,13 +310,13 @@ def test_a_change_of_encoding_starts_a_new_segment(logs):
     """Once, with the first write; the same form goes on where it was, whatever the level."""
     files = []
     for form in (
-        PLAIN_AT_REST,
+        PLAIN_LOG_ENCODING,
         COMPRESSES,
-        AtRest(level=9),
+        LogEncodingSettings(level=9),
         BOTH,
         SEALS,
-        PLAIN_AT_REST,
-        PLAIN_AT_REST,
+        PLAIN_LOG_ENCODING,
+        PLAIN_LOG_ENCODING,
     ):
         store = logs.open(**OPENING, at_rest=form, keys=Keyring([KEY]))
         files.append(len(logs.segment_paths()))
@@ -377,7 +382,7 @@ def test_encrypted_log_fails_to_open_without_its_key(logs):
     for options, held in (
         ({}, "none"),
         ({"keys": Keyring([OTHER_KEY])}, OTHER_KEY.key_id),
-        ({"at_rest": AtRest(key=OTHER_KEY)}, OTHER_KEY.key_id),
+        ({"at_rest": LogEncodingSettings(key=OTHER_KEY)}, OTHER_KEY.key_id),
     ):
         with pytest.raises(SealedLogError) as caught:
             logs.open(**OPENING, **options)
@@ -399,7 +404,9 @@ def test_log_store_keeps_only_the_encryption_keys_its_segments_need(logs):
 def test_one_log_can_be_encrypted_with_two_keys(logs):
     """Each segment says which: a key may be replaced while what it sealed is still held."""
     for index, key in enumerate((KEY, OTHER_KEY, KEY), 1):
-        store = logs.open(**OPENING, at_rest=AtRest(key=key), keys=Keyring([KEY, OTHER_KEY]))
+        store = logs.open(
+            **OPENING, at_rest=LogEncodingSettings(key=key), keys=Keyring([KEY, OTHER_KEY])
+        )
         append(store, entry(index, TEXT + bytes([index])))
         store.close()
     store = logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY]))
@@ -497,18 +504,18 @@ def test_no_bytes_open_by_chance(stored, flags):
 @given(data=st.binary(min_size=1, max_size=2000), form=st.sampled_from(FORMS[1:]))
 def test_a_form_adds_a_few_bytes_at_most(data, form):
     """What is told beforehand is what is stored, and never much more than the data."""
-    packer = Packer(form, Keyring([KEY]), bytes)
+    packer = EntryEncoder(form, Keyring([KEY]), bytes)
     packed = packer.pack(data, None)
     if packed is not None:
         stored, checksum = packer.finish(packed, bytes(16), index=1, term=1, entry_type=0)
-        assert len(stored) == packed.size <= len(data) + FORM_BYTES_MAX
+        assert len(stored) == packed.size <= len(data) + ENCODING_OVERHEAD_BYTES_MAX
         assert checksum == crc32(stored)
 
 
 def test_each_segment_is_encrypted_with_its_own_derived_key():
     """So that the nonces of one segment are all that may not meet."""
     keys = Keyring([KEY])
-    packer = Packer(SEALS, keys, bytes)  # the same nonce each time
+    packer = EntryEncoder(SEALS, keys, bytes)  # the same nonce each time
     stored = []
     for segment in (b"a" * 16, b"b" * 16):
         packed = packer.pack(TEXT, None)

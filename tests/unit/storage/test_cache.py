@@ -4,7 +4,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.raft.types import Entry, EntryType, entry_size, limit_size
-from kingbus.storage.cache import APPLIED_BYTES_MAX, ENTRIES_MAX, ENTRY_BYTES, EntryCache
+from kingbus.storage.cache import (
+    CACHED_APPLIED_BYTES_MAX,
+    CACHED_ENTRIES_MAX,
+    CACHED_ENTRY_OVERHEAD_BYTES,
+    EntryCache,
+)
 from tests.support.storage.logs import entry
 
 
@@ -25,7 +30,9 @@ def test_it_gives_the_newest_entries_or_nothing(bytes_max, steps, asked):
         last = first + count - 1
     held = cache.bytes
     assert held <= bytes_max
-    assert held == sum(len(kept.data) + ENTRY_BYTES for kept in cache._entries.values())
+    assert held == sum(
+        len(kept.data) + CACHED_ENTRY_OVERHEAD_BYTES for kept in cache._entries.values()
+    )
     lo, length, max_size = asked
     hi = min(lo + length, last + 1)
 
@@ -36,21 +43,24 @@ def test_it_gives_the_newest_entries_or_nothing(bytes_max, steps, asked):
         assert all(mine is model[mine.index] for mine in found)
         assert entry_size(found[0]) <= max_size or len(found) == 1
     if last and cache.get(last, last + 1, 0) is None:
-        assert len(model[last].data) + ENTRY_BYTES > bytes_max
+        assert len(model[last].data) + CACHED_ENTRY_OVERHEAD_BYTES > bytes_max
     cache.clear()
     assert held == 0 or cache.bytes == 0
 
 
 def test_entry_cache_is_limited_by_entry_count():
     cache = EntryCache(1 << 30)
-    cache.add([Entry(1, index) for index in range(1, ENTRIES_MAX + 2)])
+    cache.add([Entry(1, index) for index in range(1, CACHED_ENTRIES_MAX + 2)])
     assert [cache.get(index, index + 1, 1) for index in (1, 2)] == [None, [Entry(1, 2)]]
-    cache.add_steady(Entry(1, ENTRIES_MAX + 2))
+    cache.add_next_entry(Entry(1, CACHED_ENTRIES_MAX + 2))
     assert [cache.get(index, index + 1, 1) for index in (2, 3)] == [None, [Entry(1, 3)]]
 
 
 def test_entry_cache_trims_only_applied_entries() -> None:
-    cache, data = EntryCache(1 << 30), bytes(APPLIED_BYTES_MAX // 8 - ENTRY_BYTES)
+    cache, data = (
+        EntryCache(1 << 30),
+        bytes(CACHED_APPLIED_BYTES_MAX // 8 - CACHED_ENTRY_OVERHEAD_BYTES),
+    )
     cache.add([Entry(1, index, EntryType.NORMAL, data) for index in range(5, 21)])
     for applied, first in ((0, 5), (12, 5), (13, 6), (20, 13)):
         cache.trim(applied)

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.storage.checked import CheckedEntries
+from kingbus.storage.checked import VerifiedEntryRanges
 
 changes = st.lists(
     st.one_of(
@@ -17,7 +17,7 @@ changes = st.lists(
 @given(changes)
 def test_it_is_the_set_of_what_was_added(steps: list[tuple[str, int, int]]) -> None:
     """With ranges merged where they touch."""
-    checked, expected = CheckedEntries(), set[int]()
+    checked, expected = VerifiedEntryRanges(), set[int]()
     for what, index, count in steps:
         if what == "add":
             checked.add(index, index + count)
@@ -34,7 +34,7 @@ def test_it_is_the_set_of_what_was_added(steps: list[tuple[str, int, int]]) -> N
 @given(changes, st.integers(1, 4))
 def test_it_forgets_rather_than_grows(steps: list[tuple[str, int, int]], most: int) -> None:
     """What it forgets has to be looked at again; what was never looked at it never has."""
-    checked, expected = CheckedEntries(most), set[int]()
+    checked, expected = VerifiedEntryRanges(most), set[int]()
     for _, index, count in steps:
         checked.add(index, index + max(1, count))
         expected |= set(range(index, index + max(1, count)))
@@ -44,7 +44,7 @@ def test_it_forgets_rather_than_grows(steps: list[tuple[str, int, int]], most: i
 
 def test_the_shortest_checked_range_is_evicted_first() -> None:
     """Which costs least to look at again."""
-    checked = CheckedEntries(2)
+    checked = VerifiedEntryRanges(2)
     checked.add(1, 11)
     checked.add(20, 22)
     checked.add(30, 36)

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.storage.database import DAMAGED_NAME, Database
-from kingbus.storage.database_errors import opening_failure, using_failure
+from kingbus.storage.database import DAMAGE_MARKER_FILE, Database
+from kingbus.storage.database_errors import translate_open_error, translate_operation_error
 from kingbus.storage.errors import (
     DamagedDatabaseError,
     DirectoryInUseError,
@@ -80,7 +80,7 @@ def test_corrupt_database_raises_on_open_and_leaves_a_damage_marker(path: Path, 
     damage(path)
     with pytest.raises(DamagedDatabaseError, match=f"the database {path} is damaged: "):
         Database(path)
-    assert "is damaged" in (path / DAMAGED_NAME).read_text()
+    assert "is damaged" in (path / DAMAGE_MARKER_FILE).read_text()
 
 
 def test_scan_over_a_corrupt_block_raises_instead_of_returning_fewer_rows(path: Path) -> None:
@@ -97,7 +97,7 @@ def test_scan_over_a_corrupt_block_raises_instead_of_returning_fewer_rows(path: 
         assert len(database.scan(b"%06d" % (KEYS // 2), b"9", limit=KEYS)) == KEYS // 2
     finally:
         database.close()
-    assert "is damaged" in (path / DAMAGED_NAME).read_text()
+    assert "is damaged" in (path / DAMAGE_MARKER_FILE).read_text()
 
 
 def test_opening_a_database_in_use_fails_without_marking_it_damaged(path: Path) -> None:
@@ -108,7 +108,7 @@ def test_opening_a_database_in_use_fails_without_marking_it_damaged(path: Path) 
             Database(path)
     finally:
         database.close()
-    assert not (path / DAMAGED_NAME).exists()
+    assert not (path / DAMAGE_MARKER_FILE).exists()
 
 
 def test_a_file_at_the_database_path_is_a_storage_error(path: Path) -> None:
@@ -140,7 +140,7 @@ def test_each_kind_of_open_failure_gets_its_own_error_and_explanation(
     text: str, kind: type[StorageError], words: str
 ) -> None:
     """By the words of RocksDB and the operating system, not by a part of a path or of another."""
-    found = opening_failure(Path("/d"), Exception(text))
+    found = translate_open_error(Path("/d"), Exception(text))
     assert type(found) is kind
     assert words in found.explain()
     assert text in str(found)
@@ -149,7 +149,7 @@ def test_each_kind_of_open_failure_gets_its_own_error_and_explanation(
 def test_io_error_on_an_open_database_is_a_fatal_storage_error() -> None:
     """Unless more is known of it."""
     error = Exception("IO error: While fdatasync: /d/9.log: Input/output error")
-    assert type(using_failure(Path("/d"), "writing", error)) is FatalStorageError
+    assert type(translate_operation_error(Path("/d"), "writing", error)) is FatalStorageError
 
 
 def test_other_threads_run_during_a_synced_write(path: Path) -> None:

@@ -48,14 +48,14 @@ def test_preallocated_file_space_reads_as_zeros(place):
     files.allocate(fd, 1 << 20)
     write_all(files, fd, [b"x" * 10], 0)
     assert files.size(fd) == 1 << 20
-    found = files.next_data(fd, 500_000)
+    found = files.find_next_data_offset(fd, 500_000)
     assert found is None or not files.pread(fd, 1 << 20, 500_000).strip(b"\0")
 
     files.truncate(fd, 5)
 
     assert files.size(fd) == 5
-    assert files.next_data(fd, 5) is None
-    assert files.next_data(fd, 2) == 2
+    assert files.find_next_data_offset(fd, 5) is None
+    assert files.find_next_data_offset(fd, 2) == 2
     files.fdatasync(fd)
     files.fsync(fd)
     files.close(fd)
@@ -168,6 +168,6 @@ def test_cached_data_is_read_without_blocking(tmp_path):
     path.write_bytes(b"some data")
     files = LocalFileSystem()
     fd = files.open(path)
-    assert files.pread_now(fd, 4, 5) in {b"data", None}
-    assert files.pread_now(fd, 5, 5) is None
+    assert files.pread_if_cached(fd, 4, 5) in {b"data", None}
+    assert files.pread_if_cached(fd, 5, 5) is None
     files.close(fd)

@@ -28,8 +28,8 @@ from kingbus.storage.errors import (
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.record import BODY_BYTES_MAX, HEADER_BYTES, pack_header
-from kingbus.storage.replay import Replay
-from kingbus.storage.segment import NEXT_NAME, POINT_BYTES, Segment
+from kingbus.storage.replay import SegmentScanner
+from kingbus.storage.segment import POINT_BYTES, PREALLOCATED_SEGMENT_FILE, Segment
 from tests.support.storage.logs import append, commit, entry
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 
@@ -539,7 +539,7 @@ def test_free_disk_space_is_noticed_even_if_the_reserve_allows_no_next_segment(l
     store.note_idle()
 
     assert not store.is_out_of_room
-    assert NEXT_NAME not in logs.disk.names(logs.directory)
+    assert PREALLOCATED_SEGMENT_FILE not in logs.disk.names(logs.directory)
 
 
 def test_has_room_turns_false_near_the_disk_reserve_and_true_after_a_purge(logs):
@@ -723,7 +723,7 @@ def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
     segment: Segment = store._segments[-1]
     fd = logs.disk.open(path)
 
-    replay = Replay(logs.disk, fd, path, segment.header).run()
+    replay = SegmentScanner(logs.disk, fd, path, segment.header).run()
 
     assert replay.end == end
     assert "cannot follow" in replay.fault

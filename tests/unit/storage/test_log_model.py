@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 )
 
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
-from kingbus.storage.at_rest import PLAIN_AT_REST, Keyring
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
 from kingbus.storage.errors import FatalStorageError, NoRoomError
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.storage.logs import Writing
@@ -44,7 +44,7 @@ class LogMachine(RuleBasedStateMachine):
     by record. The last one is what it says now. Each opening takes one of `forms`.
     """
 
-    forms = (PLAIN_AT_REST,)
+    forms = (PLAIN_LOG_ENCODING,)
 
     @initialize(seed=st.integers(0, 2**32), short_writes=st.booleans())
     def begin(self, seed, short_writes):
@@ -342,7 +342,7 @@ LogMachine.TestCase.settings = settings(
     max_examples=60,
     stateful_step_count=30,
     deadline=None,
-    suppress_health_check=[HealthCheck.too_slow],
+    suppress_health_check=[HealthCheck.answer_timeout_error],
 )
 TestLog = LogMachine.TestCase
 

@@ -17,7 +17,7 @@ from kingbus.storage.errors import CorruptRecordError, SealedLogError, StorageEr
 from kingbus.storage.note_seal import open_note
 from kingbus.storage.packing import Packing
 from kingbus.storage.repair import CannotRepairError, repair_log
-from kingbus.storage.segment import PACKING_NAME
+from kingbus.storage.segment import PACKING_TEMP_FILE
 from kingbus.storage.verify import verify_log
 from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
@@ -67,7 +67,7 @@ def verified(logs, keys=KEYS):
 
 
 def has_copy(logs):
-    return PACKING_NAME in logs.disk.names(logs.directory)
+    return PACKING_TEMP_FILE in logs.disk.names(logs.directory)
 
 
 def tails_of(store, entries, places):

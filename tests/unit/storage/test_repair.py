@@ -9,13 +9,13 @@ from random import Random
 import pytest
 
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import PLAIN_AT_REST
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.live_repair import repair_segment
 from kingbus.storage.packing import Packing
 from kingbus.storage.record import RecordKind
 from kingbus.storage.repair import CannotRepairError, repair_log
-from kingbus.storage.segment import NEXT_NAME, REPAIR_NAME, read_header
+from kingbus.storage.segment import PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, read_header
 from kingbus.storage.verify import verify_log
 from tests.support.storage.logs import Logs, append
 from tests.support.storage.observation import FORMS, observe
@@ -27,7 +27,7 @@ SEGMENT_BYTES = 4096
 class Member(Logs):
     """A closed log of several segments, with truncations; and a peer that has the same entries."""
 
-    def __init__(self, *, seed=0, close=True, form=PLAIN_AT_REST):
+    def __init__(self, *, seed=0, close=True, form=PLAIN_LOG_ENCODING):
         super().__init__()
         random = Random(seed)
         store = self.open(segment_bytes=SEGMENT_BYTES, at_rest=form)
@@ -275,12 +275,12 @@ def test_temporary_file_of_an_unfinished_repair_is_removed():
     member.disk.errors["pwritev"] = errno.ENOSPC
     with pytest.raises(StorageError, match="injected"):
         member.repair()
-    assert REPAIR_NAME not in member.disk.names(member.directory)
+    assert REPAIR_TEMP_FILE not in member.disk.names(member.directory)
     member.repair()
 
-    member.disk.close(member.disk.open(member.directory / REPAIR_NAME, create=True))
+    member.disk.close(member.disk.open(member.directory / REPAIR_TEMP_FILE, create=True))
     member.assert_well()
-    assert REPAIR_NAME not in member.disk.names(member.directory)
+    assert REPAIR_TEMP_FILE not in member.disk.names(member.directory)
 
 
 @pytest.mark.parametrize("form", FORMS[1:])
@@ -336,19 +336,23 @@ def test_a_rewrite_in_a_full_reserve_uses_the_space_of_the_next_segment():
     store = member.open(segment_bytes=SEGMENT_BYTES)
     for index in range(member.says.last + 1, member.says.last + 9):
         append(store, Entry(13, index, data=bytes(900)))
-    assert NEXT_NAME in member.disk.names(member.directory)
+    assert PREALLOCATED_SEGMENT_FILE in member.disk.names(member.directory)
     store.index_bytes += store.spare_bytes
     segment, seen = store.closed_segments()[1][0], []
     header, size = segment.header, segment.file_bytes
     del member.data(segment.path)[700:]
 
     def fetch(lo, hi):
-        seen.append({NEXT_NAME, REPAIR_NAME}.intersection(member.disk.names(member.directory)))
+        seen.append(
+            {PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE}.intersection(
+                member.disk.names(member.directory)
+            )
+        )
         return member.fetch(lo, hi)
 
     repair_segment(store, segment, fetch, len)
 
-    assert seen[-1] == {REPAIR_NAME}
+    assert seen[-1] == {REPAIR_TEMP_FILE}
     assert store.spare_bytes == size - segment.file_bytes
     assert store.open_segment(header) is None  # places in the old file no longer apply
 

@@ -12,10 +12,10 @@ from kingbus.storage.segment import (
     SegmentHeader,
     SegmentIndex,
     pack_footer,
+    parse_segment_sequence,
     read_footer,
     read_header,
     segment_name,
-    sequence_of,
 )
 from tests.support.storage.simulated_disk import SimulatedDisk
 
@@ -164,7 +164,7 @@ def test_a_damaged_header_is_refused(header, offset, bit):
 
 def test_segment_file_names_sort_by_sequence_number():
     """And only segments have such names."""
-    assert sequence_of(segment_name(12, 4711)) == 12
+    assert parse_segment_sequence(segment_name(12, 4711)) == 12
     assert segment_name(9, 900) < segment_name(10, 5)
     for name in ("next.segment", "LOCK", "synced", "1-2", "a-2.segment", "1-2.segment.old", ""):
-        assert sequence_of(name) is None
+        assert parse_segment_sequence(name) is None

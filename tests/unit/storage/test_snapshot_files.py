@@ -9,7 +9,7 @@ from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogWrite
 from kingbus.storage.snapshot_files import (
     UnreadableSnapshotError,
-    finish_interrupted,
+    finish_interrupted_snapshot,
     pack_snapshot,
     unpack_snapshot,
 )
@@ -48,7 +48,7 @@ def test_without_an_interrupted_install_neither_log_nor_database_changes(logs, d
     """Without a mark neither log nor database changes."""
     store = logs.open()
     append(store, entry(1), hard_state=VOTE.__class__(7, 2, 1))
-    assert finish_interrupted(directory, database, store) is None
+    assert finish_interrupted_snapshot(directory, database, store) is None
     assert (store.first_index(), store.last_index(), database.applied()) == (1, 1, 0)
 
 
@@ -57,8 +57,8 @@ def test_finishing_an_interrupted_install_raises_the_term_to_the_snapshot_term(
 ):
     """A member that joins may crash before it has written any; with term 0 it could not vote."""
     store = logs.open()
-    database.begin_install(SNAPSHOT)
-    finish_interrupted(directory, database, store)
+    database.begin_snapshot_install(SNAPSHOT)
+    finish_interrupted_snapshot(directory, database, store)
     assert store.initial_state()[0] == HardState(SNAPSHOT.term, 0, SNAPSHOT.index)
 
 
@@ -76,7 +76,7 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
         logs.disk = type(logs.disk)(seed=crashes)
         store = filled(logs)
         database.write(StateWrite(applied=30, term=7))
-        database.begin_install(SNAPSHOT)
+        database.begin_snapshot_install(SNAPSHOT)
         logs.disk.operations_left = crashes
         try:
             write = LogWrite(snapshot=SNAPSHOT, hard_state=HardState(7, 2, 50))
@@ -96,13 +96,13 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
         # And once more, in the middle of repeating it.
         logs.disk.operations_left = crashes // 2
         try:
-            finish_interrupted(directory, database, again)
+            finish_interrupted_snapshot(directory, database, again)
         except (PowerLostError, StorageError):
             assert database.installing() == SNAPSHOT
         logs.disk.lose_power()
 
         last = logs.open()
-        finish_interrupted(directory, database, last)
+        finish_interrupted_snapshot(directory, database, last)
         assert database.installing() is None
         assert (last.first_index(), last.last_index(), last.term(50)) == (51, 50, 3)
         assert last.initial_state() == (HardState(7, 2, 50), ConfState((1, 2)))
@@ -119,12 +119,12 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
 def test_entries_after_an_installed_snapshot_are_kept(logs, directory, database):
     """Where only the state is missing, the log is left alone."""
     store = filled(logs)
-    database.begin_install(SNAPSHOT)
+    database.begin_snapshot_install(SNAPSHOT)
     append(store, entry(51, b"new", term=3), snapshot=SNAPSHOT, hard_state=HardState(7, 2, 51))
     store.abandon()
     store = logs.open()
 
-    assert finish_interrupted(directory, database, store) == SNAPSHOT
+    assert finish_interrupted_snapshot(directory, database, store) == SNAPSHOT
     assert (store.first_index(), store.last_index()) == (51, 51)
     assert store.initial_state()[0] == HardState(7, 2, 51)
     assert database.applied() == 50

@@ -19,8 +19,15 @@ from kingbus.storage.errors import (
     NewerFormatError,
     StorageError,
 )
-from kingbus.storage.keys import FORMAT, MEMBERS, batch_key, checkpoint_key, file_key, number_of
-from kingbus.storage.state_store import DEFERRED_MAX, StateStore, StateWrite
+from kingbus.storage.keys import (
+    FORMAT_VERSION_KEY,
+    MEMBERS_KEY,
+    batch_key,
+    checkpoint_key,
+    extract_key_number,
+    file_key,
+)
+from kingbus.storage.state_store import DEFERRED_ROWS_MAX, StateStore, StateWrite
 
 
 @pytest.fixture
@@ -131,7 +138,7 @@ def test_state_store_with_a_newer_format_version_is_refused(tmp_path):
     StateStore.open(tmp_path).close()
     database = Database(tmp_path)
     batch = database.new_batch()
-    batch.put(FORMAT, (2).to_bytes(4, "little"))
+    batch.put(FORMAT_VERSION_KEY, (2).to_bytes(4, "little"))
     database.write(batch)
     database.close()
 
@@ -145,7 +152,7 @@ def test_an_undecodable_value_is_reported_with_its_key_and_type(tmp_path):
     StateStore.open(tmp_path).close()
     database = Database(tmp_path)
     batch = database.new_batch()
-    batch.put(MEMBERS, b"\xff\xff\xff")
+    batch.put(MEMBERS_KEY, b"\xff\xff\xff")
     database.write(batch)
     database.close()
     store = StateStore.open(tmp_path)
@@ -180,7 +187,7 @@ def test_keys_sort_as_their_numbers(first, second):
     """By channel, then by number; and the kinds of rows never meet."""
     for make in (batch_key, file_key):
         assert (make(*first) < make(*second)) == (first < second)
-        assert number_of(make(*first)) == first[1]
+        assert extract_key_number(make(*first)) == first[1]
     assert len({batch_key(*first)[:1], file_key(*first)[:1], checkpoint_key(first[0])[:1]}) == 3
 
 
@@ -218,7 +225,7 @@ def test_snapshot_install_replaces_the_whole_state_atomically(tmp_path):
     store = StateStore.open(tmp_path)
     fill(store)
     assert store.installing() is None
-    store.begin_install(SNAPSHOT)
+    store.begin_snapshot_install(SNAPSHOT)
     store.close()
     store = StateStore.open(tmp_path)
     assert store.installing() == SNAPSHOT
@@ -226,7 +233,7 @@ def test_snapshot_install_replaces_the_whole_state_atomically(tmp_path):
     assert indexes(store.batch_rows(0, 0, 10)) == [7, 8]
 
     state, members = RelayState(index=50, epoch=4), Members(cluster_id=1, index=60)
-    store.finish_install(SNAPSHOT, state=state, members=members)
+    store.finish_snapshot_install(SNAPSHOT, state=state, members=members)
 
     for _ in range(2):
         assert store.installing() is None
@@ -273,7 +280,7 @@ def test_deferred_rows_are_written_before_anything_depends_on_them(store, tmp_pa
         partial(store.batch_rows, 0, 1, 1),
         partial(store.last_batch_row, 0, 1),
         store.sync,
-        partial(store.begin_install, snapshot),
+        partial(store.begin_snapshot_install, snapshot),
         store.close,
     ]
     for index, use in enumerate(uses, 1):
@@ -289,13 +296,13 @@ def test_a_later_write_wins_over_deferred_rows(store):
     assert (store.applied_with_term(), indexes(store.batch_rows(0, 0, 9))) == ((4, 5), [1])
     defer(store, 5)
     snapshot = Snapshot(index=90, term=6, conf_state=ConfState())
-    store.finish_install(snapshot, state=RelayState(index=90), members=Members())
+    store.finish_snapshot_install(snapshot, state=RelayState(index=90), members=Members())
     assert (store.applied_with_term(), store.batch_rows(0, 0, 9)) == ((90, 6), [])
 
 
 def test_the_number_of_deferred_rows_is_limited(store, tmp_path):
-    defer(store, *range(1, DEFERRED_MAX + 2))
-    assert after_a_crash(store, tmp_path)[0] == (DEFERRED_MAX, 3)
+    defer(store, *range(1, DEFERRED_ROWS_MAX + 2))
+    assert after_a_crash(store, tmp_path)[0] == (DEFERRED_ROWS_MAX, 3)
 
 
 def test_a_reader_in_a_thread_finds_each_row_that_was_deferred_before(store):

@@ -153,8 +153,8 @@ def calls_of_a_write(store, index):
 
     sys.setprofile(note)
     try:
-        store.write_steady(one, state)
-        store.publish_steady(one, state)
+        store.write_single_entry(one, state)
+        store.publish_single_entry(one, state)
     finally:
         sys.setprofile(None)
     return calls

@@ -10,13 +10,13 @@ import pytest
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.errors import FatalStorageError
 from kingbus.storage.log import LogWrite
-from kingbus.storage.zeros_ahead import SMALL_WRITES_AFTER_LARGE, STRETCH_BYTES_MAX
+from kingbus.storage.zeros_ahead import SMALL_WRITES_AFTER_LARGE, ZERO_FILL_BYTES_MAX
 from tests.support.storage.logs import Logs, Writing, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 
 BLOCK_BYTES = 4096
-LARGE_SEGMENT_BYTES = 4 * STRETCH_BYTES_MAX
+LARGE_SEGMENT_BYTES = 4 * ZERO_FILL_BYTES_MAX
 
 both_paths = pytest.mark.parametrize("steady", [True, False], ids=["steady", "general"])
 
@@ -87,7 +87,7 @@ def test_zero_filling_avoids_journal_commits_for_most_small_writes(steady, size)
         write(store, size, steady=steady)
     counts = logs.disk.counts
     assert counts["journal commits"] <= counts["fdatasync"] // 10
-    assert counts["zeros"] <= store.bytes_used + STRETCH_BYTES_MAX
+    assert counts["zeros"] <= store.bytes_used + ZERO_FILL_BYTES_MAX
 
 
 @both_paths

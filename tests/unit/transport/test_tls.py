@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from kingbus.daemon.tls.peer_tls import _load
-from kingbus.security.authority import MEMBER, Identity, Trust
+from kingbus.daemon.tls.peer_tls import _load_certificate
+from kingbus.security.authority import MEMBER_ROLE, Identity, Trust
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.connection import Connection
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream, client_context, server_context
@@ -20,11 +20,11 @@ async def linked():
     """Both ends of a connection with verified certificates."""
     trust = Trust(secret=ClusterSecret.of(b"k" * 32))
     issued = trust.authority.issue(
-        Identity(cluster_id=1, member_id=1, role=MEMBER), datetime.now(UTC)
+        Identity(cluster_id=1, member_id=1, role=MEMBER_ROLE), datetime.now(UTC)
     )
     contexts = client_context(trust.accepted()), server_context(trust.accepted())
     for each in contexts:
-        _load(each, issued)
+        _load_certificate(each, issued)
     ends = {}
 
     async def shake(name, one, context, host):

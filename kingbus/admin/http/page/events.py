@@ -7,27 +7,31 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypedDict
 
-from kingbus.accounts.roles import ADMIN_TOKEN, ANYONE, READ_TOKEN, STRANGER
+from kingbus.accounts.roles import ADMIN_TOKEN, ANONYMOUS_CALLER, CALLER_WITHOUT_AUTH, READ_TOKEN
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Operation, Route
-from kingbus.admin.journal.news import SOURCE
-from kingbus.problems import CHANGE_STARTED
+from kingbus.admin.journal.news import KIND_SOURCE
+from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
-EVENTS_MAX: Final = 50
+PAGE_EVENTS_MAX: Final = 50
 OLD_SOURCE_LINES_MAX: Final = 10
 """The most lines about former sources in a failover's steps, so that a flapping server cannot make
 the list endless.
 """
-_PROMOTION: Final = re.compile(r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?")
-_OLD_SOURCE: Final = re.compile(r"former-source (?P<address>\S+)(?: (?P<channel>.+))?")
+_PROMOTION_SUBJECT_PATTERN: Final = re.compile(
+    r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?"
+)
+_OLD_SOURCE_SUBJECT_PATTERN: Final = re.compile(
+    r"former-source (?P<address>\S+)(?: (?P<channel>.+))?"
+)
 """This pattern matches the subject of a journal line about a former source, as
 `kingbus.admin.journal.failovers` writes it.
 """
-_SIGHTING: Final = "PUT /instances/sighting"
+_SERVER_REPORT_ACTION: Final = "PUT /instances/sighting"
 """The audit log action with which commands and automatic failover report each server that they log
 in to. It is routine, so the status page hides it; `kingbus audit` still shows it.
 """
-_PAST: Final = {
+_PAST_TENSE_BY_VERB: Final = {
     "add": "added",
     "bind": "bound",
     "change": "changed",
@@ -52,15 +56,15 @@ _PAST: Final = {
 """The past tense of the verbs that are shown as the user's own action. Any other verb is shown as
 "told kingbus to ...".
 """
-_NAMING_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
+_OBJECT_NAME_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
 """The request fields that name what a request is about. The status page shows the first of them
 that the body has.
 """
-_WITHOUT_NAME: Final = {
+_ANONYMOUS_CALLER_LABELS: Final = {
     ADMIN_TOKEN.name: "somebody with the admin token",
     READ_TOKEN.name: "somebody with the read token",
-    ANYONE.name: "somebody",
-    STRANGER.name: "somebody",
+    CALLER_WITHOUT_AUTH.name: "somebody",
+    ANONYMOUS_CALLER.name: "somebody",
 }
 
 
@@ -74,7 +78,7 @@ class Event(TypedDict):
     text: str
 
 
-def summaries_of(operations: Iterable[Operation]) -> dict[str, str]:
+def route_summaries_by_action(operations: Iterable[Operation]) -> dict[str, str]:
     """Map each route's audit log action, such as `PUT /path`, to the route's summary."""
     routes = (each for each in operations if isinstance(each, Route) and each.summary)
     return {f"{each.method} {each.path}": each.summary for each in routes}
@@ -89,14 +93,14 @@ def lately(
     events = [
         Event(
             time=each.time,
-            kind="change" if each.done or each.refusal == CHANGE_STARTED else "refusal",
-            text=_sentence(each, summaries),
+            kind="change" if each.done or each.refusal == SELF_REMOVAL_AUDIT_TEXT else "refusal",
+            text=_audit_line_to_sentence(each, summaries),
         )
         for each in audit
-        if not (each.done and each.action == _SIGHTING)
+        if not (each.done and each.action == _SERVER_REPORT_ACTION)
     ]
-    events += map(_event, journal)
-    return sorted(events, key=lambda each: each["time"])[::-1][:EVENTS_MAX]
+    events += map(_journal_line_to_event, journal)
+    return sorted(events, key=lambda each: each["time"])[::-1][:PAGE_EVENTS_MAX]
 
 
 def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
@@ -106,22 +110,22 @@ def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
     The lines are taken from the whole journal, because later events soon push them out of the
     page's list of recent events.
     """
-    lines = [each for each in journal if each.kind == SOURCE]
+    lines = [each for each in journal if each.kind == KIND_SOURCE]
     promotions = {
         at: found.group("id", "channel")
         for at, each in enumerate(lines)
-        if (found := _PROMOTION.fullmatch(each.subject))
+        if (found := _PROMOTION_SUBJECT_PATTERN.fullmatch(each.subject))
     }
     if not promotions:
         return []
     last = promotions[max(promotions)]
     steps, channel = [at for at, each in promotions.items() if each == last], last[1]
     receiver = [at for at in range(steps[0], steps[-1]) if lines[at].subject == (channel or "")]
-    old_source = _about_old_sources(lines, steps[0], channel)[-OLD_SOURCE_LINES_MAX:]
-    return [_event(lines[at]) for at in sorted({*steps, *receiver, *old_source})]
+    old_source = _find_old_source_line_indexes(lines, steps[0], channel)[-OLD_SOURCE_LINES_MAX:]
+    return [_journal_line_to_event(lines[at]) for at in sorted({*steps, *receiver, *old_source})]
 
 
-def _about_old_sources(
+def _find_old_source_line_indexes(
     lines: Sequence[replies.JournalData], start: int, channel: str | None
 ) -> list[int]:
     """Find the indexes, from `start` on, of the lines about a channel's former sources."""
@@ -129,31 +133,32 @@ def _about_old_sources(
     addresses = {
         at: found["address"]
         for at, each in later
-        if (found := _OLD_SOURCE.fullmatch(each.subject)) and found["channel"] == channel
+        if (found := _OLD_SOURCE_SUBJECT_PATTERN.fullmatch(each.subject))
+        and found["channel"] == channel
     }
     rewinds = tuple({f"rewind {address} " for address in addresses.values()})
     return [at for at, each in later if at in addresses or each.subject.startswith(rewinds)]
 
 
-def _event(line: replies.JournalData) -> Event:
+def _journal_line_to_event(line: replies.JournalData) -> Event:
     text = f"resolved: {line.text}" if line.state == "over" else line.text
     return Event(time=line.time, kind=line.kind, text=text)
 
 
-def _sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:
-    who = _WITHOUT_NAME.get(line.who, line.who)
-    if line.who in _WITHOUT_NAME and line.address:
+def _audit_line_to_sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:
+    who = _ANONYMOUS_CALLER_LABELS.get(line.who, line.who)
+    if line.who in _ANONYMOUS_CALLER_LABELS and line.address:
         who += f" at {line.address}"
-    wish, deed = _words(line, summaries.get(line.action))
-    about = _request_object(line.body)
+    wish, deed = _action_verb_phrases(line, summaries.get(line.action))
+    about = _describe_request_target(line.body)
     if line.done:
         return f"{who} {deed}{about}"
-    if line.refusal == CHANGE_STARTED:
+    if line.refusal == SELF_REMOVAL_AUDIT_TEXT:
         return f"{who} began to {wish}{about}"
     return f"{who} tried to {wish}{about}, which was refused: {line.refusal}"
 
 
-def _words(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
+def _action_verb_phrases(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
     """Describe the requested action twice: in the infinitive and in the past tense."""
     if line.action == "join":
         return "add a member", "added a member"
@@ -163,14 +168,14 @@ def _words(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
         return f"run {line.action}", f"ran {line.action}"
     verb, _, rest = summary.replace("this node", line.node).partition(" ")
     wish = f"{verb.lower()} {rest}".rstrip()
-    past = _PAST.get(verb.lower())
+    past = _PAST_TENSE_BY_VERB.get(verb.lower())
     return wish, f"{past} {rest}" if past else f"told kingbus to {wish}"
 
 
-def _request_object(body: object) -> str:
+def _describe_request_target(body: object) -> str:
     if not isinstance(body, dict):
         return ""
-    name: object = next((body[field] for field in _NAMING_FIELDS if body.get(field)), [])
+    name: object = next((body[field] for field in _OBJECT_NAME_FIELDS if body.get(field)), [])
     words = [str(each) for each in (name if isinstance(name, list) else [name])]
     words += [f"{field} {body[field]}" for field in ("user", "channel") if body.get(field)]
     return f" ({', '.join(words)})" if words else ""

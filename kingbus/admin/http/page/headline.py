@@ -8,14 +8,14 @@ failover that are no longer protected.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypedDict
 
-from kingbus.health.checks.finding import NAMED_MAX
+from kingbus.health.checks.finding import LISTED_NAMES_MAX
 from kingbus.health.site import Site
 from kingbus.health.verdict import OK, Verdict
 
-FAILED_OVER: Final = "FAILED OVER"
-AT_RISK: Final = "AT RISK"
+HEADLINE_FAILED_OVER: Final = "FAILED OVER"
+HEADLINE_AT_RISK: Final = "AT RISK"
 WARNING: Final = "WARNING"
-SENTENCES_MAX: Final = 3
+HEADLINE_SENTENCES_MAX: Final = 3
 
 
 class Headline(TypedDict):
@@ -29,13 +29,23 @@ class Headline(TypedDict):
     notes: list[str]
 
 
-def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
+def build_headline(verdict: Verdict, sites: Sequence[Site]) -> Headline:
     """Build the status page's headline. It shows the cluster's health verdict if that is not OK,
     and otherwise a recent failover, lost protection, or a database server with a problem.
     """
-    failovers = [_of_channel(site, text) for site in sites if (text := site["recent_failover"])]
-    risks = [_of_channel(site, text) for site in sites for text in _lost_protection(site)]
-    troubles = [_of_channel(site, text) for site in sites for text in _troubled_servers(site)]
+    failovers = [
+        _prefix_with_channel(site, text) for site in sites if (text := site["recent_failover"])
+    ]
+    risks = [
+        _prefix_with_channel(site, text)
+        for site in sites
+        for text in _lost_protection_sentences(site)
+    ]
+    troubles = [
+        _prefix_with_channel(site, text)
+        for site in sites
+        for text in _troubled_server_sentences(site)
+    ]
     if verdict.status != OK or not (failovers or risks or troubles):
         return Headline(
             word=verdict.status,
@@ -44,14 +54,14 @@ def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
             notes=[_join_sentences([*failovers, *risks])] if failovers or risks else [],
         )
     return Headline(
-        word=FAILED_OVER if failovers else AT_RISK if risks else WARNING,
+        word=HEADLINE_FAILED_OVER if failovers else HEADLINE_AT_RISK if risks else WARNING,
         severity="warning",
         text=_join_sentences([*failovers, *risks, *troubles]),
         notes=[f"The relay is {verdict.status}: {verdict.reason}."],
     )
 
 
-def _lost_protection(site: Site) -> Iterator[str]:
+def _lost_protection_sentences(site: Site) -> Iterator[str]:
     # Mention only reduced protection of commits, because in worse states the health verdict already
     # says that commits wait or that there is no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
@@ -60,9 +70,9 @@ def _lost_protection(site: Site) -> Iterator[str]:
         yield "Automatic failover is not ready."
 
 
-def _troubled_servers(site: Site) -> Iterator[str]:
+def _troubled_server_sentences(site: Site) -> Iterator[str]:
     troubled = [row for row in site["instances"] if row["severity"] != "ok"]
-    if len(troubled) >= NAMED_MAX:
+    if len(troubled) >= LISTED_NAMES_MAX:
         yield f"{len(troubled)} of {len(site['instances'])} instances have a problem."
         return
     for row in troubled:
@@ -74,11 +84,11 @@ def _troubled_servers(site: Site) -> Iterator[str]:
             yield f"{row['address']} is {row['state']}."
 
 
-def _of_channel(site: Site, sentence: str) -> str:
+def _prefix_with_channel(site: Site, sentence: str) -> str:
     return f"Channel {site['channel']}: {sentence}" if site["channel"] else sentence
 
 
 def _join_sentences(sentences: Iterable[str]) -> str:
     told = list(sentences)
-    more = ["There is more below."] if len(told) > SENTENCES_MAX else []
-    return " ".join([*told[:SENTENCES_MAX], *more])
+    more = ["There is more below."] if len(told) > HEADLINE_SENTENCES_MAX else []
+    return " ".join([*told[:HEADLINE_SENTENCES_MAX], *more])

@@ -8,27 +8,27 @@ from typing import Any, Final, get_args
 import trio
 
 from kingbus.admin.http.page import events, reach
-from kingbus.admin.http.page.headline import headline_of
-from kingbus.admin.http.page.replica_rows import rows_of, with_instances
+from kingbus.admin.http.page.headline import build_headline
+from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
 from kingbus.admin.service.operations import Operations
-from kingbus.admin.status.examiner import Examination
-from kingbus.admin.status.history import STEP_SECONDS, Sample
+from kingbus.admin.status.examiner import HealthCheckResult
+from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, Sample
 from kingbus.api_types import ClusterStatusData
 from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.report import SourceStatus
-from kingbus.health.site import sites_of
-from kingbus.health.status_rows import sources_of
-from kingbus.health.summary import ReplicaNames, urgency
+from kingbus.health.site import summarize_channels
+from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.summary import ReplicaNames, cut_off_urgency_key
 from kingbus.problems import Severity
-from kingbus.texts import shell_word
+from kingbus.texts import quote_shell_word
 
-EVERY_SECONDS: Final = 1.0
-REPLICAS_A_SECOND: Final = 400
+PAGE_REFRESH_SECONDS: Final = 1.0
+REPLICAS_COLLECTED_PER_SECOND: Final = 400
 """The status page's data is refreshed at most once per (number of replicas / this value) seconds,
 so that many replicas do not make the page expensive.
 """
-PAUSE_SECONDS_MAX: Final = 10.0
-_SOURCE_FIELDS: Final = (
+PAGE_REFRESH_SECONDS_MAX: Final = 10.0
+_LIVE_SOURCE_STATUS_FIELDS: Final = (
     "status",
     "error",
     "mysql_addr",
@@ -53,7 +53,7 @@ class LivePageData:
 
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
-        self._summaries = events.summaries_of(operations)
+        self._summaries = events.route_summaries_by_action(operations)
         self._asking = trio.Lock()
         self._made = b""
         self._good_until = float("-inf")
@@ -64,10 +64,10 @@ class LivePageData:
         """
         async with self._asking:
             if trio.current_time() >= self._good_until:
-                await self._collect()
+                await self._refresh_page_data()
             return self._made
 
-    async def _collect(self) -> None:
+    async def _refresh_page_data(self) -> None:
         samples: list[Sample] = []
 
         async def ask_history() -> None:
@@ -76,33 +76,33 @@ class LivePageData:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_history)
             examination = await self._operations.examiner.examine()
-        past = self._history_data(samples)
+        past = self._collect_history_data(samples)
 
         def make() -> tuple[bytes, int]:
             data = shown(examination, time.time()) | past
             return json.dumps(data, separators=(",", ":")).encode(), len(data["replicas"])
 
         self._made, replicas = await trio.to_thread.run_sync(make)
-        pause = max(EVERY_SECONDS / 2, replicas / REPLICAS_A_SECOND)
-        self._good_until = trio.current_time() + min(pause, PAUSE_SECONDS_MAX)
+        pause = max(PAGE_REFRESH_SECONDS / 2, replicas / REPLICAS_COLLECTED_PER_SECOND)
+        self._good_until = trio.current_time() + min(pause, PAGE_REFRESH_SECONDS_MAX)
 
-    def _history_data(self, samples: Sequence[Sample]) -> dict[str, Any]:
+    def _collect_history_data(self, samples: Sequence[Sample]) -> dict[str, Any]:
         """Collect the recent events, the charts' data, and how far back the logs and the archive
         reach.
         """
         operations = self._operations
         names = operations.channels.names()
-        audit, journal = operations.audit.last(events.EVENTS_MAX), operations.journal.events()
+        audit, journal = operations.audit.last(events.PAGE_EVENTS_MAX), operations.journal.events()
         return {
-            "lately": events.lately(audit, journal[-events.EVENTS_MAX :], self._summaries),
+            "lately": events.lately(audit, journal[-events.PAGE_EVENTS_MAX :], self._summaries),
             "failover_steps": events.failover_steps(journal),
-            "history": {"step_seconds": STEP_SECONDS, "samples": samples},
-            "logs": {name: reach.of_log(operations.channel(name)) for name in names},
-            "archived": reach.of_archive(operations.channel("")),
+            "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": samples},
+            "logs": {name: reach.log_file_range(operations.channel(name)) for name in names},
+            "archived": reach.archive_file_range(operations.channel("")),
         }
 
 
-def shown(examination: Examination, now: float) -> dict[str, Any]:
+def shown(examination: HealthCheckResult, now: float) -> dict[str, Any]:
     """Build the page's data about the cluster's current state, as of the Unix time `now`."""
     report, verdict = examination.report, examination.verdict
     status, archive = report["cluster_status"], report["archive"]
@@ -111,29 +111,34 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
     # Add this node's `--admin` URL to each suggested command, so that a copied command reaches this
     # cluster even if the viewer's shell is logged in to another.
     own = urls.get(report["node"]["name"])
-    options = {"admin": shell_word(own[0])} if own else {}
+    options = {"admin": quote_shell_word(own[0])} if own else {}
     findings = [each.with_options(**options) for each in group_findings(examination.findings)]
     rising = sorted(examination.findings, key=lambda each: get_args(Severity).index(each.severity))
     worst: dict[str, str] = {each.subject: each.severity for each in rising}
-    sites, sources = sites_of(report, examination.findings, now), sources_of(report)
+    sites, sources = (
+        summarize_channels(report, examination.findings, now),
+        receiver_status_by_channel(report),
+    )
     instances = {site["channel"]: sources[site["channel"]].get("instances") or () for site in sites}
     return {
         "now": now,
-        "headline": headline_of(verdict, sites),
+        "headline": build_headline(verdict, sites),
         "sites": sites,
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "problems": [
             each.as_problem() | {"cause": each.cause, "advice": each.advice} for each in findings
         ],
         "sources": [
-            _source(name, source, worst)
+            _source_page_data(name, source, worst)
             for name, source in {"": report["source"], **report["named_sources"]}.items()
         ],
         "members": [
             {**each, "adminURLs": urls.get(each["name"], []), "severity": worst.get(each["name"])}
             for each in status["members"]
         ],
-        "replicas": list(with_instances(rows_of(status, worst, archive), instances)),
+        "replicas": list(
+            add_instance_addresses(build_replica_rows(status, worst, archive), instances)
+        ),
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
         **_legacy_keys(status, examination.findings),
     }
@@ -144,15 +149,20 @@ def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict
     names = ReplicaNames.in_cluster(status)
     return {
         "warnings": [each.text for each in group_findings(findings)],
-        "away": [{**each, "name": names.of(each)} for each in sorted(status["away"], key=urgency)],
+        "away": [
+            {**each, "name": names.of(each)}
+            for each in sorted(status["away"], key=cut_off_urgency_key)
+        ],
         # Always report 0 omitted replicas; the key remains for scripts, although the lists are no
         # longer truncated.
         "left_out": 0,
     }
 
 
-def _source(channel: str, source: SourceStatus, worst: Mapping[str, str]) -> dict[str, Any]:
-    fields = {key: source.get(key) for key in _SOURCE_FIELDS}
+def _source_page_data(
+    channel: str, source: SourceStatus, worst: Mapping[str, str]
+) -> dict[str, Any]:
+    fields = {key: source.get(key) for key in _LIVE_SOURCE_STATUS_FIELDS}
     address = fields["current_addr"] or fields["mysql_addr"]
     subject = f"source {address}" + (f" of channel {channel}" if channel else "")
     return {"channel": channel, "severity": worst.get(subject), **fields}

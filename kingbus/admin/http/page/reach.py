@@ -18,19 +18,19 @@ class Reach(TypedDict):
     files: int
 
 
-def of_log(channel: Channel) -> Reach | None:
+def log_file_range(channel: Channel) -> Reach | None:
     """Return how far back the channel's log reaches, or None while the log has no file."""
     files = channel.relay.state.files
-    return _reach(files[0], len(files)) if files else None
+    return _build_file_range(files[0], len(files)) if files else None
 
 
-def of_archive(channel: Channel) -> Reach | None:
+def archive_file_range(channel: Channel) -> Reach | None:
     """Return how far back the archive reaches, or None if there is no archive or no archived
     file.
     """
     files = channel.archive.files() if channel.archive is not None else []
-    return _reach(files[0].row, len(files)) if files else None
+    return _build_file_range(files[0].row, len(files)) if files else None
 
 
-def _reach(oldest: FileRow, files: int) -> Reach:
+def _build_file_range(oldest: FileRow, files: int) -> Reach:
     return Reach(oldest=oldest.served_name, since=oldest.first_time or None, files=files)

@@ -14,7 +14,7 @@ from kingbus.api_types import (
 )
 from kingbus.health import replica_states
 from kingbus.health.summary import ReplicaNames
-from kingbus.state.identity import identity_of
+from kingbus.state.identity import derive_server_identity
 
 
 class Row(TypedDict):
@@ -44,7 +44,7 @@ class Row(TypedDict):
     """When the replica attached, or when a disconnected replica was last seen."""
 
 
-def rows_of(
+def build_replica_rows(
     status: ClusterStatusData, worst: Mapping[str, str], archive: ArchiveData | None
 ) -> Iterator[Row]:
     """Yield a row of the status page for each connected or disconnected replica. `worst` maps each
@@ -68,7 +68,7 @@ def rows_of(
 
     for each in status["replicas"]:
         lag = each["lag_seconds"]
-        yield common(each, replica_states.of_attached(each)) | {
+        yield common(each, replica_states.state_of_attached_replica(each)) | {
             "node": each["node"],
             "server_id": each["server_id"],
             "lag_seconds": None if lag is None else round(lag, 1),
@@ -78,7 +78,7 @@ def rows_of(
             "since": each["connect_time"],
         }
     for gone in status["away"]:
-        state = replica_states.of_absent(gone, archive)
+        state = replica_states.state_of_absent_replica(gone, archive)
         row = common(gone, state) | {"since": gone["last_seen"]}
         if gone["is_cut_off"] and state != "cut off":
             # Show no countdown, because the purged files have not actually cut this replica off.
@@ -86,7 +86,7 @@ def rows_of(
         yield row
 
 
-def with_instances(
+def add_instance_addresses(
     rows: Iterable[Row], instances: Mapping[str, Iterable[InstanceData]]
 ) -> Iterator[Row]:
     """Add the instance's address to each replica that is one of its channel's recorded `instances`.
@@ -100,7 +100,7 @@ def with_instances(
         if each["identity"]
     }
     for row in rows:
-        identities = row["uuid"].lower(), identity_of("", row.get("server_id", 0))
+        identities = row["uuid"].lower(), derive_server_identity("", row.get("server_id", 0))
         found = (addresses.get((row["channel"], each)) for each in identities)
         address = next(filter(None, found), None)
         yield {**row, "instance": address} if address else row

@@ -18,18 +18,18 @@ from kingbus.accounts.roles import Role
 from kingbus.admin.api.errors import ForbiddenError, UnauthorizedError, UnavailableError
 from kingbus.admin.common.operation import (
     Call,
-    Raw,
+    RawReply,
     Route,
 )
-from kingbus.admin.http.access import Send
-from kingbus.admin.http.long_reply import LongReply
-from kingbus.admin.http.page.live import EVERY_SECONDS, LivePageData
+from kingbus.admin.http.access import AsgiSend
+from kingbus.admin.http.long_reply import StreamedReply
+from kingbus.admin.http.page.live import PAGE_REFRESH_SECONDS, LivePageData
 from kingbus.admin.service.operations import Operations
 
-VIEWERS_MAX: Final = 32
+PAGE_VIEWERS_MAX: Final = 32
 STREAM_SECONDS_MAX: Final = 300.0
-_HERE: Final = Path(__file__).parent
-HEADERS: Final = {
+_PAGE_DIRECTORY: Final = Path(__file__).parent
+PAGE_SECURITY_HEADERS: Final = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
     "connect-src 'self'; form-action 'none'; base-uri 'none'; frame-ancestors 'none'",
     "x-content-type-options": "nosniff",
@@ -39,23 +39,25 @@ HEADERS: Final = {
 _MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript"}
 
 
-def files() -> dict[str, Raw]:
+def files() -> dict[str, RawReply]:
     """Read the page's style sheet and scripts, and return them by URL path."""
     return {
-        f"/{file.name}": Raw(content=file.read_bytes(), media_type=kind, headers=HEADERS)
-        for file in sorted(_HERE.iterdir())
+        f"/{file.name}": RawReply(
+            content=file.read_bytes(), media_type=kind, headers=PAGE_SECURITY_HEADERS
+        )
+        for file in sorted(_PAGE_DIRECTORY.iterdir())
         if (kind := _MEDIA_TYPES.get(file.suffix))
     }
 
 
-def file_routes() -> Iterator[Route]:
+def static_file_routes() -> Iterator[Route]:
     """Yield a route for each of the page's static files."""
     for path, file in files().items():
-        yield _file_route(path, file)
+        yield _make_static_file_route(path, file)
 
 
-def _file_route(path: str, file: Raw) -> Route:
-    def serve(_subject: object) -> Raw:
+def _make_static_file_route(path: str, file: RawReply) -> Route:
+    def serve(_subject: object) -> RawReply:
         return file
 
     return Route(
@@ -63,7 +65,7 @@ def _file_route(path: str, file: Raw) -> Route:
     )
 
 
-class Page:
+class StatusPage:
     """Serves the web page and its data stream.
 
     The files are read when the node starts, so that they still match the running version after an
@@ -76,12 +78,12 @@ class Page:
         self._version = version
         self._node = operations.name
         self._live = LivePageData(operations)
-        self._viewers = trio.Semaphore(VIEWERS_MAX)
-        self._html = (_HERE / "index.html").read_bytes()
+        self._viewers = trio.Semaphore(PAGE_VIEWERS_MAX)
+        self._html = (_PAGE_DIRECTORY / "index.html").read_bytes()
 
     @Route("GET", "/", role=Role.NONE, summary="A page for people", of_no_channel=True)
     def page(self) -> HTMLResponse:
-        return HTMLResponse(self._html, headers=HEADERS)
+        return HTMLResponse(self._html, headers=PAGE_SECURITY_HEADERS)
 
     @Route(
         "GET",
@@ -94,17 +96,17 @@ class Page:
     def stream(self, call: Call) -> Response:
         viewer = {"node": self._node, "name": call.caller.name, "role": str(call.caller.role)}
         first = {"version": self._version, "viewer": viewer}
-        return _Stream(self._live, json.dumps(first).encode(), self._viewers)
+        return _LiveEventStream(self._live, json.dumps(first).encode(), self._viewers)
 
 
-class _Stream(LongReply):
+class _LiveEventStream(StreamedReply):
     """Sends the status page's data as a server-sent event each second, for as long as the browser
     listens.
     """
 
     def __init__(self, live: LivePageData, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
-            f"{VIEWERS_MAX} pages of this node are open, which is the limit",
+            f"{PAGE_VIEWERS_MAX} pages of this node are open, which is the limit",
             hint="open the page of another node",
         )
         super().__init__(
@@ -116,7 +118,7 @@ class _Stream(LongReply):
         self._live = live
         self._first = first
 
-    async def write(self, send: Send) -> None:
+    async def write(self, send: AsgiSend) -> None:
         async def send_event(line: bytes) -> None:
             await send({"type": "http.response.body", "body": line + b"\n\n", "more_body": True})
 
@@ -134,5 +136,5 @@ class _Stream(LongReply):
                 if (data := await self._live.snapshot()) is not sent:
                     await send_event(b"data: " + data)
                     sent = data
-                await trio.sleep(EVERY_SECONDS)
+                await trio.sleep(PAGE_REFRESH_SECONDS)
         await send({"type": "http.response.body", "body": b"", "more_body": False})

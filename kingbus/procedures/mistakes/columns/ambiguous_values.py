@@ -10,10 +10,10 @@ from kingbus.procedures.mistakes.columns.former_types import INTEGER_BITS
 from kingbus.rows.column_map import Unknown, UnknownDefinition
 from kingbus.rows.sessions import NULL
 
-_NOT_ASCII: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
+_NON_ASCII_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
 
 
-def depends_on(unknown: UnknownDefinition, literal: str) -> bool:
+def is_value_ambiguous(unknown: UnknownDefinition, literal: str) -> bool:
     """Tell whether a value decoded with the current column definition could have meant another
     value.
     """
@@ -28,4 +28,4 @@ def depends_on(unknown: UnknownDefinition, literal: str) -> bool:
     raw = bytes.fromhex(literal[2:-1]) if literal.startswith("X") else literal[1:-1].encode()
     if unknown.what is Unknown.PADDING:
         return len(raw) < then.octets
-    return bool(raw) and (not raw.isascii() or b"\0" in raw or then.charset in _NOT_ASCII)
+    return bool(raw) and (not raw.isascii() or b"\0" in raw or then.charset in _NON_ASCII_CHARSETS)

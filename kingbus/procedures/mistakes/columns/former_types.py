@@ -9,26 +9,28 @@ from typing import Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog import charsets
-from kingbus.rows.agreement import BLOBS, FIXED_BINARY, LOGGED_AS
+from kingbus.rows.agreement import BLOBS, FIXED_BINARY_TYPE_SIZES, LOGGED_AS
 from kingbus.rows.definitions import Definition
 from kingbus.rows.table_maps import VARCHAR_COMPRESSED, Column
 from kingbus.statements.column_specs import ColumnSpec
 
-INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
-INTEGER_BITS: Final = dict(zip(INTEGERS, (8, 16, 24, 32, 64), strict=True))
-STRINGS: Final = frozenset({"char", "binary", "varchar", "varbinary", *BLOBS})
-LISTS: Final = frozenset({"enum", "set"})
+INTEGER_COLUMN_TYPES: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
+INTEGER_BITS: Final = dict(zip(INTEGER_COLUMN_TYPES, (8, 16, 24, 32, 64), strict=True))
+STRING_COLUMN_TYPES: Final = frozenset({"char", "binary", "varchar", "varbinary", *BLOBS})
+ENUM_AND_SET_TYPES: Final = frozenset({"enum", "set"})
 
-_BINARIES: Final = frozenset({"binary", "varbinary", *(it for it in BLOBS if "blob" in it)})
-_WITH_PRECISION: Final = frozenset({"bit", "time", "datetime", "timestamp"})
-_CHAR_BYTES: Final = {
+_BINARY_STRING_TYPES: Final = frozenset(
+    {"binary", "varbinary", *(it for it in BLOBS if "blob" in it)}
+)
+_TYPES_WITH_PRECISION: Final = frozenset({"bit", "time", "datetime", "timestamp"})
+_BYTES_PER_CHAR_BY_CHARSET: Final = {
     **dict.fromkeys(("big5", "cp932", "euckr", "gb2312", "gbk", "sjis", "ucs2"), 2),
     **dict.fromkeys(("eucjpms", "ujis", "utf8mb3", "utf8"), 3),
     **dict.fromkeys(("gb18030", "utf16", "utf16le", "utf32", "utf8mb4"), 4),
 }
 _UTF8MB3: Final = frozenset({"utf8", "utf8mb3"})
-_FLOAT_BITS: Final = 24
-_WIDER: Final = frozenset({("float", "double"), ("date", "datetime")})
+_FLOAT_PRECISION_BITS: Final = 24
+_LOSSLESS_TYPE_CHANGES: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
 def definition_from_table_map(column: Column, like: Definition) -> Definition:
@@ -37,7 +39,9 @@ def definition_from_table_map(column: Column, like: Definition) -> Definition:
     high, low = divmod(column.metadata, 256)
     charset, octets, precision, scale = like.charset, 0, like.precision, like.scale
     if column.collation is not None and column.collation not in like.collations:
-        is_shorter = charset == "utf8mb4" and charsets.codec_of(column.collation) == "utf-8"
+        is_shorter = (
+            charset == "utf8mb4" and charsets.codec_for_collation(column.collation) == "utf-8"
+        )
         charset = "utf8mb3" if is_shorter else "unknown"
     if "blob" in words:
         words, octets = [word for word in words if BLOBS[word] == low], 256**low - 1
@@ -47,16 +51,20 @@ def definition_from_table_map(column: Column, like: Definition) -> Definition:
         octets = column.char_bytes
     elif "decimal" in words:
         precision, scale = low, high
-    elif not {"date", *INTEGERS}.isdisjoint(words):
+    elif not {"date", *INTEGER_COLUMN_TYPES}.isdisjoint(words):
         precision = scale = 0
     elif "bit" in words:
         precision = 8 * high + low
     elif column.type in {FIELD_TYPE.TIME2, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP2}:
         precision = low
-    strings = [it for it in words if it in STRINGS and (it in _BINARIES) == (charset == "binary")]
+    strings = [
+        it
+        for it in words
+        if it in STRING_COLUMN_TYPES and (it in _BINARY_STRING_TYPES) == (charset == "binary")
+    ]
     word = like.type if like.type in words else next(iter(strings + words), "")
     declared = like.declared if word == like.type else word
-    if word in {*INTEGERS, "decimal", "float", "double"}:
+    if word in {*INTEGER_COLUMN_TYPES, "decimal", "float", "double"}:
         is_unsigned = like.is_unsigned if column.is_unsigned is None else column.is_unsigned
         declared = f"{word} unsigned" if is_unsigned else word
     return replace(
@@ -79,25 +87,25 @@ def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
     word, charset = spec.type, spec.charset or now.charset
     if word == "json" and not now.mysql_version:
         word, charset = "longtext", "utf8mb4"
-    if word in _BINARIES or word not in STRINGS | LISTS:
+    if word in _BINARY_STRING_TYPES or word not in STRING_COLUMN_TYPES | ENUM_AND_SET_TYPES:
         charset = "binary"
     size = next(iter(spec.sizes), {"decimal": 10, "bit": 1, "char": 1, "binary": 1}.get(word, 0))
     scale = next(iter(spec.sizes[1:]), 0 if word == "decimal" else None)
-    if word == "float" and scale is None and size > _FLOAT_BITS:
+    if word == "float" and scale is None and size > _FLOAT_PRECISION_BITS:
         word = "double"
-    octets = size * _CHAR_BYTES.get(charset, 1)
+    octets = size * _BYTES_PER_CHAR_BY_CHARSET.get(charset, 1)
     return replace(
         now,
         type=word,
         declared=f"{word} unsigned" if spec.is_unsigned else word,
         charset=charset,
-        octets=octets or FIXED_BINARY.get(word) or 256 ** BLOBS.get(word, 0) - 1,
+        octets=octets or FIXED_BINARY_TYPE_SIZES.get(word) or 256 ** BLOBS.get(word, 0) - 1,
         precision=size,
         scale=scale,
     )
 
 
-def with_logged_width(specified: Definition, column: Column) -> Definition:
+def correct_charset_by_width(specified: Definition, column: Column) -> Definition:
     """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
     octets = definition_from_table_map(column, specified).octets
     if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.octets:
@@ -120,32 +128,32 @@ def value_loss_reason(old: Definition, new: Definition) -> str:
     """
     if new.is_unsigned and not old.is_unsigned:
         return "was made unsigned"
-    if old.type in STRINGS and new.type in STRINGS:
+    if old.type in STRING_COLUMN_TYPES and new.type in STRING_COLUMN_TYPES:
         return _text_loss_reason(old, new)
-    if old.type in INTEGERS and new.type in INTEGERS:
-        growth = INTEGERS.index(new.type) - INTEGERS.index(old.type)
+    if old.type in INTEGER_COLUMN_TYPES and new.type in INTEGER_COLUMN_TYPES:
+        growth = INTEGER_COLUMN_TYPES.index(new.type) - INTEGER_COLUMN_TYPES.index(old.type)
         if not growth and old.is_unsigned != new.is_unsigned:
             return "was made signed"
         fits = growth >= 0
-    elif old.type in INTEGERS and new.type == "decimal":
+    elif old.type in INTEGER_COLUMN_TYPES and new.type == "decimal":
         largest = 2 ** (INTEGER_BITS[old.type] - (not old.is_unsigned))
         fits = new.precision - (new.scale or 0) >= len(str(largest))
-    elif old.type != new.type and (old.type, new.type) not in _WIDER:
+    elif old.type != new.type and (old.type, new.type) not in _LOSSLESS_TYPE_CHANGES:
         return f"was converted from {old.type} to {new.type}"
     elif old.type == "decimal":
         fits = 0 <= (new.scale or 0) - (old.scale or 0) <= new.precision - old.precision
     elif old.type in {"float", "double"}:
         fits = new.scale is None or (old.type, old.scale) == (new.type, new.scale)
-    elif old.type in FIXED_BINARY:
-        fits = old.octets in {0, FIXED_BINARY[new.type]}
+    elif old.type in FIXED_BINARY_TYPE_SIZES:
+        fits = old.octets in {0, FIXED_BINARY_TYPE_SIZES[new.type]}
     else:
-        fits = old.type not in _WITH_PRECISION or new.precision >= old.precision
+        fits = old.type not in _TYPES_WITH_PRECISION or new.precision >= old.precision
     return "" if fits else "was narrowed"
 
 
 def _text_loss_reason(old: Definition, new: Definition) -> str:
     is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
-    width = 1 if old.type in BLOBS else _CHAR_BYTES.get(old.charset, 1)
+    width = 1 if old.type in BLOBS else _BYTES_PER_CHAR_BY_CHARSET.get(old.charset, 1)
     if (old.charset != new.charset and not is_wider) or old.octets % width:
         return "got another character set"
     # CHAR strips trailing spaces from a value, and BINARY pads a value with zero bytes.
@@ -155,11 +163,11 @@ def _text_loss_reason(old: Definition, new: Definition) -> str:
         return "was padded to another length"
     needed = old.octets
     if new.type not in BLOBS:
-        needed = old.octets // width * _CHAR_BYTES.get(new.charset, 1)
+        needed = old.octets // width * _BYTES_PER_CHAR_BY_CHARSET.get(new.charset, 1)
     return "" if new.octets >= needed else "was narrowed"
 
 
-def keeps_members(old: Sequence[str | None], new: Sequence[str | None]) -> bool:
+def keeps_enum_member_numbers(old: Sequence[str | None], new: Sequence[str | None]) -> bool:
     """Tell whether each member of an ENUM or a SET has the same number in the new column definition
     as in the old definition.
     """

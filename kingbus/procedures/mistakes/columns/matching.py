@@ -12,41 +12,46 @@ from itertools import pairwise, product
 from typing import Final
 
 from kingbus.procedures.mistakes.columns.former_types import (
-    INTEGERS,
-    LISTS,
-    STRINGS,
+    ENUM_AND_SET_TYPES,
+    INTEGER_COLUMN_TYPES,
+    STRING_COLUMN_TYPES,
     as_specified,
+    correct_charset_by_width,
     definition_from_table_map,
     is_wider_integer,
-    keeps_members,
+    keeps_enum_member_numbers,
     value_loss_reason,
-    with_logged_width,
 )
-from kingbus.procedures.mistakes.columns.places import Order, arrangements
-from kingbus.procedures.mistakes.columns.widening import widener
-from kingbus.rows.agreement import LOGGED_AS, check_agreement, difference_of, has_same_members
+from kingbus.procedures.mistakes.columns.places import ColumnOrder, find_possible_column_orders
+from kingbus.procedures.mistakes.columns.widening import make_literal_converter
+from kingbus.rows.agreement import (
+    LOGGED_AS,
+    check_table_map_matches,
+    describe_column_difference,
+    has_same_members,
+)
 from kingbus.rows.column_map import ColumnMap, Unknown, UnknownDefinition
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, column_histories
+from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, trace_column_changes
 
-_CONDITIONS_MAX: Final = 8
-_PADS_CHARS: Final = 1 << 31
+_CONDITIONAL_CLAUSES_MAX: Final = 8
+_PAD_CHAR_SQL_MODE_BIT: Final = 1 << 31
 """The bit of PAD_CHAR_TO_FULL_LENGTH in the `sql_mode` that a Query event records."""
 _DROPPED_COLUMN: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
-_IMPLICIT: Final = {
-    **dict.fromkeys((*INTEGERS, "decimal", "float", "double", "bit", "year"), "0"),
-    **dict.fromkeys((*STRINGS, "set"), "''"),
+_IMPLICIT_DEFAULTS_BY_TYPE: Final = {
+    **dict.fromkeys((*INTEGER_COLUMN_TYPES, "decimal", "float", "double", "bit", "year"), "0"),
+    **dict.fromkeys((*STRING_COLUMN_TYPES, "set"), "''"),
     "enum": "1",
     "time": "'00:00:00'",
     "date": "'0000-00-00'",
     "datetime": _ZERO_TIME,
 }
 """By type, the value that existing rows get in a new NOT NULL column without a default."""
-_DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
+_DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
 def map_columns(
@@ -63,10 +68,10 @@ def map_columns(
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
-    return _Mapper(course, mapped, defined, only).run()
+    return _ColumnMatcher(course, mapped, defined, only).run()
 
 
-class _Mapper:
+class _ColumnMatcher:
     def __init__(
         self,
         course: SchemaHistory,
@@ -86,81 +91,95 @@ class _Mapper:
 
     def run(self) -> ColumnMap:
         found, logged = self._found, self._mapped.columns
-        columns, order = self._unambiguous_order()
+        columns, order = self._find_former_column_order()
         order += (None,) * (len(logged) - len(order))
         found.places = tuple(self._places[each.new.lower()] if each else None for each in order)
         found.then = tuple(self._former_definition(each, at) for at, each in enumerate(order))
         kept = [at for at, each in enumerate(order) if each]
         unnamed = [replace(logged[at], is_named=False) for at in kept]
-        check_agreement(replace(self._mapped, columns=unnamed), [found.then[at] for at in kept])
+        check_table_map_matches(
+            replace(self._mapped, columns=unnamed), [found.then[at] for at in kept]
+        )
         for at, place in enumerate(found.places):
-            if place is not None and (widen := widener(found.then[at], self._defined[place])):
+            if place is not None and (
+                widen := make_literal_converter(found.then[at], self._defined[place])
+            ):
                 found.wideners[at] = widen
         for each in columns:
             if not each.old and each.new and not self._current_definition(each).is_generated:
                 self._record_added_value(each)
-            elif each.old and each.new and not self._matters(each):
+            elif each.old and each.new and not self._is_column_needed(each):
                 name = self._current_definition(each).name
                 found.unknown[name] = (
                     f"{self._name} was altered since: the values of column {name} are uncertain"
                 )
         return found
 
-    def _matters(self, column: ColumnHistory) -> bool:
+    def _is_column_needed(self, column: ColumnHistory) -> bool:
         return column.new.lower() in (self._only or self._places)
 
     def _current_definition(self, column: ColumnHistory) -> Definition:
         return self._defined[self._places[column.new.lower()]]
 
-    def _refusal(self, step: Step, reason: str) -> AlteredError:
+    def _make_altered_error(self, step: Step, reason: str) -> AlteredError:
         return AlteredError(f"{self._name} {step.doubt(reason)}")
 
     # -- places -----------------------------------------------------------------------------
 
-    def _unambiguous_order(self) -> tuple[list[ColumnHistory], Order]:
+    def _find_former_column_order(self) -> tuple[list[ColumnHistory], ColumnOrder]:
         readings = {
             tuple(each and each.new.lower() for each in order): (columns, order)
-            for columns, order in reversed(list(self._by_names()) or list(self._by_types()))
+            for columns, order in reversed(
+                list(self._match_columns_by_name()) or list(self._match_columns_by_type())
+            )
         }
         if len(readings) == 1:
             return readings.popitem()[1]
         steps = [step for step in self._course.steps if step.alteration.columns]
         if not steps or not self._places:
-            check_agreement(self._mapped, self._defined)
+            check_table_map_matches(self._mapped, self._defined)
             raise AlteredError(f"{self._name} was altered by a statement that is not in the log")
-        for each in column_histories(steps):
+        for each in trace_column_changes(steps):
             if each.old and each.displaced_by:
                 reason = f"the log does not show where column {each.old} stood"
                 if not any(it.is_named for it in self._mapped.columns):
                     reason += "; binlog_row_metadata=FULL prevents this for future changes"
-                raise self._refusal(each.displaced_by, reason)
-        raise self._refusal(steps[-1], "the log does not show which columns it had before")
+                raise self._make_altered_error(each.displaced_by, reason)
+        raise self._make_altered_error(
+            steps[-1], "the log does not show which columns it had before"
+        )
 
-    def _by_names(self) -> Iterator[tuple[list[ColumnHistory], Order]]:
+    def _match_columns_by_name(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
         """Match columns by their names in the table map or CREATE TABLE, if DDL maps them to
         today's names.
         """
         logged = [each.name for each in self._mapped.columns if each.is_named]
         for names in (logged, [each.name for each in self._course.former or ()]):
-            columns = column_histories(self._course.steps, names)
+            columns = trace_column_changes(self._course.steps, names)
             by_name = {each.old: each for each in columns if each.old}
             if (
                 [each.new.lower() for each in columns if each.new] == list(self._places)
                 and len(by_name) == len(names) > 0
                 and self._may_have_had_columns(len(names))
-                and all(self._fits(by_name[name], at) for at, name in enumerate(names))
+                and all(
+                    self._column_fits_position(by_name[name], at) for at, name in enumerate(names)
+                )
             ):
                 yield (
                     columns,
-                    tuple(by_name[it] if self._matters(by_name[it]) else None for it in names),
+                    tuple(
+                        by_name[it] if self._is_column_needed(by_name[it]) else None for it in names
+                    ),
                 )
                 return
 
-    def _by_types(self) -> Iterator[tuple[list[ColumnHistory], Order]]:
+    def _match_columns_by_type(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
         steps = self._course.steps
         count = sum(each.is_conditional for step in steps for each in step.alteration.columns)
-        for guesses in product((True, False), repeat=count) if count <= _CONDITIONS_MAX else ():
-            changed = column_histories(steps, guesses=guesses)
+        for guesses in (
+            product((True, False), repeat=count) if count <= _CONDITIONAL_CLAUSES_MAX else ()
+        ):
+            changed = trace_column_changes(steps, guesses=guesses)
             by_name = {each.new.lower(): each for each in changed if each.new}
             columns = [by_name.pop(name, ColumnHistory(name, name)) for name in self._places]
             columns += [each for each in changed if not each.new]
@@ -172,7 +191,9 @@ class _Mapper:
                 and self._may_have_had_columns(len(old))
                 and _added_columns_are_last(columns)
             ):
-                orders = arrangements(old, self._fits, self._matters)
+                orders = find_possible_column_orders(
+                    old, self._column_fits_position, self._is_column_needed
+                )
                 yield from ((columns, order) for order in orders)
 
     def _may_have_had_columns(self, count: int) -> bool:
@@ -184,10 +205,10 @@ class _Mapper:
         extra, steps = len(self._mapped.columns) - count, self._course.steps
         hidden = len(self._defined) - len(self._places)
         if extra > hidden:
-            return any(_DROPS_INDEX.search(step.statement.text) for step in steps)
+            return any(_DROP_INDEX_PATTERN.search(step.statement.text) for step in steps)
         return extra in {0, hidden} or (extra > 0 and bool(steps))
 
-    def _fits(self, column: ColumnHistory, at: int) -> bool:
+    def _column_fits_position(self, column: ColumnHistory, at: int) -> bool:
         logged = self._mapped.columns[at]
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
@@ -195,15 +216,15 @@ class _Mapper:
             # Accept any logged type for a column that was redefined or dropped since, because its
             # former type is unknown.
             return True
-        now = self._unchanged(column, logged)
-        if self._is_converted(now):
+        now = self._unmodified_column_definition(column, logged)
+        if self._is_charset_converted(now):
             return logged.type in LOGGED_AS[now.type]
-        return now.type not in LOGGED_AS or not difference_of(logged, now)
+        return now.type not in LOGGED_AS or not describe_column_difference(logged, now)
 
-    def _is_converted(self, now: Definition) -> bool:
+    def _is_charset_converted(self, now: Definition) -> bool:
         return bool(self._conversions) and now.charset != "binary"
 
-    def _unchanged(self, column: ColumnHistory, logged: Column) -> Definition:
+    def _unmodified_column_definition(self, column: ColumnHistory, logged: Column) -> Definition:
         # Take the nullability from the table map if DDL has changed the primary key, because a new
         # primary key makes its columns NOT NULL.
         now = self._current_definition(column)
@@ -221,8 +242,8 @@ class _Mapper:
             )
         like = now = self._current_definition(column)
         is_redefined = bool(column.specs)
-        if self._is_converted(now):
-            if now.type in STRINGS:
+        if self._is_charset_converted(now):
+            if now.type in STRING_COLUMN_TYPES:
                 spec = ColumnSpec(name=now.name, type=now.type, charset="utf8mb4")
                 if all(step.point < self._conversions[-1].point for step, _ in column.specs):
                     column.specs.append((self._conversions[-1], spec))
@@ -230,30 +251,39 @@ class _Mapper:
                 # Converting the character set keeps the numbers of ENUM and SET members.
                 return definition_from_table_map(logged, now)
         if not column.specs:
-            return self._unchanged(column, logged)
+            return self._unmodified_column_definition(column, logged)
         if known := self._course.known.get(column.old.lower()):
             like = as_specified(known, now)
             if logged.collation is not None:
                 like = replace(like, charset=now.charset)
             elif like.type in {"char", "varchar"} and not known.charset:
-                like = with_logged_width(like, logged)
-            if like.type == now.type and now.type not in {*INTEGERS, "decimal", "float", "double"}:
+                like = correct_charset_by_width(like, logged)
+            if like.type == now.type and now.type not in {
+                *INTEGER_COLUMN_TYPES,
+                "decimal",
+                "float",
+                "double",
+            }:
                 like = replace(like, declared=now.declared)
         elif logged.collation is None and now.type in {"char", "varchar"}:
-            resized = with_logged_width(now, logged)
-            if not is_redefined or (resized.charset == "utf8mb3" and self._names_charset(column)):
+            resized = correct_charset_by_width(now, logged)
+            if not is_redefined or (
+                resized.charset == "utf8mb3" and self._ddl_specifies_charset(column)
+            ):
                 like = resized
         then = definition_from_table_map(logged, like)
         if not now.is_generated:
-            for step, reason in self._losses(column, then):
-                raise self._refusal(step, f"column {column.old} {reason}")
-            self._check_unlogged(column, then, logged, is_redefined=is_redefined)
-            for step, pattern, reason in self._lost_values(column, then, logged):
-                refusal = str(self._refusal(step, f"column {column.old} {reason}"))
+            for step, reason in self._find_lossy_type_changes(column, then):
+                raise self._make_altered_error(step, f"column {column.old} {reason}")
+            self._record_unknown_definitions(column, then, logged, is_redefined=is_redefined)
+            for step, pattern, reason in self._find_lost_value_patterns(column, then, logged):
+                refusal = str(self._make_altered_error(step, f"column {column.old} {reason}"))
                 self._found.lost_values.append((at, re.compile(pattern), refusal))
         return then
 
-    def _losses(self, column: ColumnHistory, then: Definition) -> Iterator[tuple[Step, str]]:
+    def _find_lossy_type_changes(
+        self, column: ColumnHistory, then: Definition
+    ) -> Iterator[tuple[Step, str]]:
         now = self._current_definition(column)
         for step, spec in column.specs:
             new = now if spec is column.specs[-1][1] else as_specified(spec, now)
@@ -261,7 +291,9 @@ class _Mapper:
                 yield step, "was temporarily a generated column"
             elif spec.is_numbered and (then.is_nullable or not column.old):
                 yield step, "was numbered by AUTO_INCREMENT"
-            elif then.type == "char" != new.type and step.statement.sql_mode & _PADS_CHARS:
+            elif (
+                then.type == "char" != new.type and step.statement.sql_mode & _PAD_CHAR_SQL_MODE_BIT
+            ):
                 yield step, "was padded with spaces"
             elif (reason := value_loss_reason(then, new)) and not (
                 column.old and is_wider_integer(then, new)
@@ -270,10 +302,10 @@ class _Mapper:
         known = self._course.known.get(column.old.lower())
         specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
         for (_, old), (step, spec) in pairwise(specs):
-            if not keeps_members(old.members, spec.members):
+            if not keeps_enum_member_numbers(old.members, spec.members):
                 yield step, "had its members removed, renamed or reordered"
 
-    def _lost_values(
+    def _find_lost_value_patterns(
         self, column: ColumnHistory, then: Definition, logged: Column
     ) -> Iterator[tuple[Step, str, str]]:
         """Yield the DDL statements that may have altered only certain values of a column, such as
@@ -293,7 +325,7 @@ class _Mapper:
             if spec.is_nullable is False and self._current_definition(column).is_nullable:
                 yield step, "NULL", "held NULL, which it did not allow for a time"
 
-    def _check_unlogged(
+    def _record_unknown_definitions(
         self, column: ColumnHistory, then: Definition, logged: Column, *, is_redefined: bool
     ) -> None:
         """Record the parts of a column's former definition that neither the table map nor DDL
@@ -304,17 +336,19 @@ class _Mapper:
         # definitions are compared with that definition.
         steps = [column.specs[0][0]]
         lacking: list[Unknown] = []
-        if now.type in LISTS:
+        if now.type in ENUM_AND_SET_TYPES:
             if not has_same_members(logged, now) or (
                 len(column.specs[0][1].members) < len(logged.members)
             ):
                 reason = f"column {column.old} had its members removed, renamed or reordered"
-                raise self._refusal(steps[0], reason)
+                raise self._make_altered_error(steps[0], reason)
             lacking += [] if logged.members or known else [Unknown.MEMBERS]
-        elif then.type in INTEGERS:
+        elif then.type in INTEGER_COLUMN_TYPES:
             lacking += [] if logged.is_unsigned is not None or known else [Unknown.SIGN]
-        elif now.type in STRINGS and now.charset != "binary" and logged.collation is None:
-            if not known or (self._names_charset(column) and not known.charset):
+        elif (
+            now.type in STRING_COLUMN_TYPES and now.charset != "binary" and logged.collation is None
+        ):
+            if not known or (self._ddl_specifies_charset(column) and not known.charset):
                 lacking.append(Unknown.CHARACTER_SET)
             if not known and then.type == "char" and is_redefined:
                 lacking.append(Unknown.PADDING)
@@ -329,11 +363,11 @@ class _Mapper:
                     place=self._places[column.new.lower()],
                     then=then,
                     step=step,
-                    refusal=str(self._refusal(step, reason)),
+                    refusal=str(self._make_altered_error(step, reason)),
                 )
             )
 
-    def _names_charset(self, column: ColumnHistory) -> bool:
+    def _ddl_specifies_charset(self, column: ColumnHistory) -> bool:
         of_table = any(step.alteration.charset for step in self._course.steps)
         return of_table or any(spec.charset for _, spec in column.specs)
 
@@ -345,7 +379,7 @@ class _Mapper:
         value, is_modified = spec.default, len(column.specs) > 1
         if value == "":
             is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
-            value = _IMPLICIT.get(spec.type) if is_required else "NULL"
+            value = _IMPLICIT_DEFAULTS_BY_TYPE.get(spec.type) if is_required else "NULL"
             if spec.type == "timestamp" and is_modified and not spec.is_nullable:
                 # Treat the value of the added TIMESTAMP column as unknown, because it depends on
                 # explicit_defaults_for_timestamp.
@@ -359,13 +393,15 @@ class _Mapper:
             reason, step = "held NULL, which it no longer allows", column.specs[-1][0]
         elif value == "NULL" and any(it.is_nullable is False for _, it in column.specs):
             reason = "held NULL, which it did not allow for a time"
-        elif is_modified and _is_rounded(value, as_specified(spec, now), now):
+        elif is_modified and _default_may_be_rounded(value, as_specified(spec, now), now):
             reason = "has a default that its former type may have rounded"
         then = as_specified(spec, now) if is_modified else now
         if value != "NULL" or any(it.is_generated or it.is_numbered for _, it in column.specs):
-            step, reason = next(self._losses(column, then), (step, reason))
+            step, reason = next(self._find_lossy_type_changes(column, then), (step, reason))
         if reason or value is None:
-            self._found.unknown[now.name] = str(self._refusal(step, f"column {now.name} {reason}"))
+            self._found.unknown[now.name] = str(
+                self._make_altered_error(step, f"column {now.name} {reason}")
+            )
         else:
             self._found.added[now.name] = value
 
@@ -378,11 +414,11 @@ def _added_columns_are_last(columns: Sequence[ColumnHistory]) -> bool:
     return are_added == sorted(are_added)
 
 
-def _is_rounded(value: str, then: Definition, now: Definition) -> bool:
+def _default_may_be_rounded(value: str, then: Definition, now: Definition) -> bool:
     """Tell whether a constant may have a different value in the current type than in the former
     type.
     """
-    if then.type in STRINGS | LISTS:
+    if then.type in STRING_COLUMN_TYPES | ENUM_AND_SET_TYPES:
         return then.type != now.type and (then.type == "binary" or value.endswith((" '", "20'")))
     digits = len(value.partition(".")[2].rstrip("0'"))
     if then.type == "float":

@@ -10,36 +10,36 @@ from typing import Final, TypeAlias
 
 from kingbus.statements.course import ColumnHistory
 
-MOVED_MAX: Final = 8
+MOVED_COLUMNS_MAX: Final = 8
 """The maximum number of moved columns to try, because each such column doubles the work."""
 
-Order: TypeAlias = tuple[ColumnHistory | None, ...]
+ColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
 """An order of columns, in which None stands for a column that was dropped or is irrelevant."""
-_State: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
+_ColumnSearchState: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
 """A state in the search for a table's former column order. It consists of the number of unmoved
 columns that have a position, the moved columns that still need a position, and the number of
 dropped columns that still need a position.
 """
 
 
-def arrangements(
+def find_possible_column_orders(
     columns: Sequence[ColumnHistory],
     fits: Callable[[ColumnHistory, int], bool],
     matters: Callable[[ColumnHistory], bool] = bool,
-) -> list[Order]:
+) -> list[ColumnOrder]:
     """Return up to two possible former orders of `columns`, which are given in their current
     order.
     """
     fixed = [each for each in columns if not each.displaced_by]
     moved = frozenset(each for each in columns if each.displaced_by and each.new)
     dropped = [each for each in columns if not each.new]
-    if len(moved) > MOVED_MAX:
+    if len(moved) > MOVED_COLUMNS_MAX:
         return []
-    states: dict[_State, list[Order]] = {(0, moved, len(dropped)): [()]}
+    states: dict[_ColumnSearchState, list[ColumnOrder]] = {(0, moved, len(dropped)): [()]}
     for place in range(len(columns)):
-        following: dict[_State, list[Order]] = defaultdict(list)
+        following: dict[_ColumnSearchState, list[ColumnOrder]] = defaultdict(list)
         for (count, left, gaps), orders in states.items():
-            ways: list[tuple[ColumnHistory | None, _State]] = [
+            ways: list[tuple[ColumnHistory | None, _ColumnSearchState]] = [
                 (each, (count, left - {each}, gaps)) for each in left if fits(each, place)
             ]
             if count < len(fixed) and fits(fixed[count], place):

@@ -9,38 +9,51 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from kingbus.rows.agreement import members_of
+from kingbus.rows.agreement import parse_enum_members
 from kingbus.rows.definitions import Definition
 from kingbus.rows.sessions import NULL
 
-_CLOCKS: Final = frozenset({"datetime", "timestamp", "time"})
-_INTEGERS: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "bit"})
-_NUMBER: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
+_FRACTIONAL_TIME_TYPES: Final = frozenset({"datetime", "timestamp", "time"})
+_INTEGER_AND_BIT_TYPES: Final = frozenset(
+    {"tinyint", "smallint", "mediumint", "int", "bigint", "bit"}
+)
+_NUMBER_LITERAL_PATTERN: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 
 
-def widener(then: Definition, now: Definition) -> Callable[[str], str] | None:
+def make_literal_converter(then: Definition, now: Definition) -> Callable[[str], str] | None:
     """Return a function that rewrites a non-NULL literal for the new type, or None if none is
     needed.
     """
     if now.type == "decimal" and now.scale and then.scale != now.scale:
-        return partial(_with_digits, now.scale)
-    if now.type in _CLOCKS and (then.type, then.precision) != (now.type, now.precision):
+        return partial(_pad_fraction_digits, now.scale)
+    if now.type in _FRACTIONAL_TIME_TYPES and (then.type, then.precision) != (
+        now.type,
+        now.precision,
+    ):
         clock = " 00:00:00" if then.type == "date" else ""
-        return lambda literal: f"'{_with_digits(now.precision, literal[1:-1] + clock)}'"
+        return lambda literal: f"'{_pad_fraction_digits(now.precision, literal[1:-1] + clock)}'"
     return None
 
 
-def logged_literal(constant: str, column: Definition) -> str:
+def constant_to_row_literal(constant: str, column: Definition) -> str:
     """Convert an SQL constant to the literal that a row image would have for it.
 
     Return an empty string if only a server could do the conversion.
     """
-    number = _NUMBER.fullmatch({"TRUE": "1", "FALSE": "0"}.get(constant, constant))
+    number = _NUMBER_LITERAL_PATTERN.fullmatch({"TRUE": "1", "FALSE": "0"}.get(constant, constant))
     is_text = constant.startswith("'")
-    if number and column.type in {*_INTEGERS, "decimal"} and not (is_text and column.type == "bit"):
+    if (
+        number
+        and column.type in {*_INTEGER_AND_BIT_TYPES, "decimal"}
+        and not (is_text and column.type == "bit")
+    ):
         literal = f"{Decimal(number[1]):z.{column.scale or 0}f}"
         return literal if Decimal(literal) == Decimal(number[1]) else ""
-    if column.type == "enum" and is_text and constant[1:-1] in (members := members_of(column)):
+    if (
+        column.type == "enum"
+        and is_text
+        and constant[1:-1] in (members := parse_enum_members(column))
+    ):
         return str(members.index(constant[1:-1]) + 1)
     if column.type.endswith(("char", "text")) and column.charset.startswith(("utf8", "latin")):
         is_plain = is_text and not constant.endswith(" '")
@@ -48,6 +61,6 @@ def logged_literal(constant: str, column: Definition) -> str:
     return constant if constant == NULL else ""
 
 
-def _with_digits(digits: int, text: str) -> str:
+def _pad_fraction_digits(digits: int, text: str) -> str:
     whole, _, fraction = text.partition(".")
     return f"{whole}.{fraction.ljust(digits, '0')}" if digits else text

@@ -7,13 +7,15 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from kingbus.binlog.header import EventHeader
-from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.statements.course import SchemaHistory, column_histories
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
+from kingbus.statements.course import SchemaHistory, trace_column_changes
 
 
-def added_times(course: SchemaHistory, timeline: Timeline) -> Iterator[tuple[str, str]]:
+def added_time_column_values(
+    course: SchemaHistory, timeline: DdlTimeline
+) -> Iterator[tuple[str, str]]:
     """Yield the current name of each added time column, with SQL for its value in a UTC session."""
-    for column in column_histories(course.steps):
+    for column in trace_column_changes(course.steps):
         if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
             continue
         step, spec = column.specs[0]
@@ -22,7 +24,7 @@ def added_times(course: SchemaHistory, timeline: Timeline) -> Iterator[tuple[str
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
         # Find out whether an online schema change added the column. Each row then has the time at
         # which it was copied, and not the time of the ALTER TABLE.
-        is_copied = any(map(step.statement.may_name, course.shadows))
+        is_copied = any(map(step.statement.may_change_table, course.shadows))
         if spec.is_stamped and spec.type in {"datetime", "timestamp"} and not is_copied:
             moment = datetime.fromtimestamp(EventHeader.decode(query.head).timestamp, UTC)
             fraction = f"{query.microseconds:06d}"[: sum(spec.sizes)] or "0"

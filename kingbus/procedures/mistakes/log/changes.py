@@ -13,28 +13,28 @@ from functools import partial
 from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.rows.exact_rows import Image, Rows
+from kingbus.rows.exact_rows import RowImage, Rows
 
-Step = tuple[Image, Image]
+Step = tuple[RowImage, RowImage]
 """The images of a row before and after one change. An image is empty if the row does not exist."""
-Turn = tuple[int, list[Step]]
+NumberedRowChanges = tuple[int, list[Step]]
 """A list of row changes with its position in the binlog, which is given as the number of
 transactions to undo that have begun up to that position.
 """
 
-_INDEX_OLD: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
+_CREATE_OLD_KEY_INDEX_SQL: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
 
 
-class LaterStep(NamedTuple):
+class LaterRowChange(NamedTuple):
     """The before-image and after-image of a row change that a later transaction made. The undo does
     not revert that transaction.
     """
 
-    before: Image
-    after: Image
+    before: RowImage
+    after: RowImage
 
 
-class UndoStep(LaterStep):
+class UndoRowChange(LaterRowChange):
     """A row change made by an earlier undo.
 
     If the change returns a row to the state that the mistake left, it does not count as a
@@ -68,8 +68,8 @@ class Change(NamedTuple):
     An image is empty if the row does not exist.
     """
 
-    former: Image
-    left: Image
+    former: RowImage
+    left: RowImage
     is_broken: bool = False
     """Whether another transaction changed the same values of this row between two of the
     transactions to undo, so that the row cannot be restored safely.
@@ -95,14 +95,14 @@ class Change(NamedTuple):
     """
 
 
-def complete_after_image(before: Image, after: Image) -> Image:
+def complete_after_image(before: RowImage, after: RowImage) -> RowImage:
     """Complete an update's after-image with the unchanged values from its before-image."""
     return [new or old for old, new in zip(before, after, strict=True)]
 
 
-def steps_of(rows: Rows) -> Iterator[Step]:
+def row_changes_of_event(rows: Rows) -> Iterator[Step]:
     """Yield each row of an event before and after its change."""
-    for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
+    for before, after in zip_longest(rows.before, rows.after, fillvalue=RowImage()):
         yield before, complete_after_image(before, after) if before and after else after
 
 
@@ -138,14 +138,14 @@ def compared(change: Change, clocks: Collection[int]) -> set[int]:
     return changed.difference(clocks) or changed
 
 
-def _is_like(one: Image, other: Image, columns: Collection[int] = ()) -> bool:
+def _row_images_agree(one: RowImage, other: RowImage, columns: Collection[int] = ()) -> bool:
     """Tell whether two images agree in `columns`, or in all columns, ignoring values not logged."""
     if not (one and other):
         return one == other
     return all(one[at] == other[at] for at in columns or range(len(one)) if one[at] and other[at])
 
 
-class KeyedRows:
+class KeyedRowTracker:
     """Follows the rows of a table by their key columns, even when the key values change."""
 
     def __init__(self, key: Sequence[int], clocks: Collection[int] = ()) -> None:
@@ -165,7 +165,7 @@ class KeyedRows:
         """Yield the net change of each row, from its first before-image to its last after-image.
         `steps` must list the individual row changes in binlog order.
         """
-        with closing(temporary_database()) as rows:
+        with closing(open_temporary_sqlite()) as rows:
             self._has_later = False
             # Track three key values for each row: `old` from before the mistake, `new` from after
             # the mistake, and `now` from after the later transactions.
@@ -173,26 +173,26 @@ class KeyedRows:
                 "CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate, written)"
             )
             for kind, run in groupby(steps, type):
-                is_later = issubclass(kind, LaterStep)
+                is_later = issubclass(kind, LaterRowChange)
                 if is_later and not self._has_later:
                     # Build the SQLite indexes only when the first later change arrives, which is
                     # faster than maintaining them from the start.
                     self._has_later = True
-                    rows.execute(_INDEX_OLD)
+                    rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
-                take = self._take_later if is_later else self._take
+                take = self._record_later_change if is_later else self._take
                 for step in run:
                     take(rows, step)
-            rows.execute(_INDEX_OLD)
+            rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
             # If several rows once had the same key, mark all but the newest as conflicting, because
             # only one row can get the key back.
             rows.execute(
                 "UPDATE r SET broken = 1 WHERE EXISTS"
                 " (SELECT 1 FROM r s WHERE s.old = r.old AND s.rowid > r.rowid)"
             )
-            yield from self._net_changes(rows)
+            yield from self._read_net_changes(rows)
 
-    def _key_of(self, image: Image) -> str | None:
+    def _key_of(self, image: RowImage) -> str | None:
         return "\t".join([image[at] for at in self._key]) if image else None
 
     def _take(self, rows: sqlite3.Connection, step: Step) -> None:
@@ -203,7 +203,11 @@ class KeyedRows:
         if old and (known := rows.execute(query, (old,)).fetchone()):
             number, former, left, is_broken, fate, is_written = known
             so_far = Change(
-                _image(former), _image(left), is_broken, fate=fate, is_written=is_written
+                _parse_row_image(former),
+                _parse_row_image(left),
+                is_broken,
+                fate=fate,
+                is_written=is_written,
             )
             change = followed(so_far, step, self._clocks)
         if self._has_later or (new and new != old):
@@ -223,7 +227,7 @@ class KeyedRows:
             (number, self._key_of(change.former), new, *images, *facts),
         )
 
-    def _take_later(self, rows: sqlite3.Connection, step: Step) -> None:
+    def _record_later_change(self, rows: sqlite3.Connection, step: Step) -> None:
         """Record how a row change by a later transaction affects the rows that the undo restores.
 
         A different row that has used a deleted row's key only temporarily does not block the undo.
@@ -236,10 +240,10 @@ class KeyedRows:
             f" WHERE now {keys} OR old {keys} OR new = ?2",
             (start, end),
         ).fetchall():
-            change = Change(_image(former), _image(left))
+            change = Change(_parse_row_image(former), _parse_row_image(left))
             fixed = compared(change, self._clocks).union(self._key)
-            was_left, is_left = (_is_like(change.left, each, fixed) for each in step)
-            if isinstance(step, UndoStep) and is_left and not was_left:
+            was_left, is_left = (_row_images_agree(change.left, each, fixed) for each in step)
+            if isinstance(step, UndoRowChange) and is_left and not was_left:
                 rows.execute("UPDATE r SET now = new, fate = 0 WHERE rowid = ?", (number,))
                 continue
             if not change.left and start and old == start != end:
@@ -253,14 +257,14 @@ class KeyedRows:
             # Check whether the later change restored the row's former values, as an earlier undo
             # would.
             else:
-                key, is_hit = now, bool(old) and _is_like(change.former, step[1])
+                key, is_hit = now, bool(old) and _row_images_agree(change.former, step[1])
             if is_hit:
                 fate = LaterOutcome.REWRITTEN if key in {None, old, new} else LaterOutcome.MOVED
                 rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
-            elif now and now == start and not isinstance(step, UndoStep):
+            elif now and now == start and not isinstance(step, UndoRowChange):
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
-    def _net_changes(self, rows: sqlite3.Connection) -> Iterator[Change]:
+    def _read_net_changes(self, rows: sqlite3.Connection) -> Iterator[Change]:
         """Yield the net changes. If a key passed from one row to another, yield one change for the
         key.
 
@@ -278,39 +282,47 @@ class KeyedRows:
             if is_broken or not (heir or is_heir):
                 if former != left or (is_broken and former):
                     broken = bool(is_broken)
-                    yield change(_image(former), _image(left), broken, is_tied=broken)
+                    yield change(
+                        _parse_row_image(former), _parse_row_image(left), broken, is_tied=broken
+                    )
                 continue
             self.is_entangled |= bool(former and left)
-            if former and (former != heir or "" in _image(former)):
+            if former and (former != heir or "" in _parse_row_image(former)):
                 worse = max(fate, heirs_fate)
                 yield change(
-                    _image(former), _image(heir), is_replaced=bool(heir), fate=worse, is_tied=True
+                    _parse_row_image(former),
+                    _parse_row_image(heir),
+                    is_replaced=bool(heir),
+                    fate=worse,
+                    is_tied=True,
                 )
             if left and not is_heir:
-                yield change([], _image(left), is_tied=True)
+                yield change([], _parse_row_image(left), is_tied=True)
 
 
-def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
+def net_changes_without_key(steps: Iterable[Step]) -> Iterator[Change]:
     """Yield the net changes of a table without a key, as rows that were added or removed.
 
     Such a row is identified by all of its values.
     """
-    with closing(temporary_database()) as rows:
+    with closing(open_temporary_sqlite()) as rows:
         rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
         for step in steps:
             for added, text in zip((-1, 1), map("\t".join, step), strict=True):
                 if text:
-                    _count(rows, step, added, text)
+                    _count_keyless_row(rows, step, added, text)
         for added, text, fate in rows.execute("SELECT added, image, fate FROM r ORDER BY rowid"):
-            sides: Step = ([], _image(text)) if added > 0 else (_image(text), [])
+            sides: Step = (
+                ([], _parse_row_image(text)) if added > 0 else (_parse_row_image(text), [])
+            )
             for copy in range(abs(added)):
                 yield Change(*sides, copies=abs(added), copy=copy, fate=fate)
 
 
-def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
+def _count_keyless_row(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
     """Count one row image of a table without a key as added (`added` is 1) or removed (-1)."""
     digest = hashlib.sha256(text.encode()).digest()
-    if not isinstance(step, LaterStep):
+    if not isinstance(step, LaterRowChange):
         rows.execute(
             "INSERT INTO r VALUES (?1, ?2, ?3, 0)"
             " ON CONFLICT (digest) DO UPDATE SET added = added + ?2",
@@ -322,16 +334,16 @@ def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
         note,
         (LaterOutcome.MOVED if added < 0 and step.after else LaterOutcome.REWRITTEN, digest, added),
     )
-    if isinstance(step, UndoStep):
+    if isinstance(step, UndoRowChange):
         rows.execute(note, (LaterOutcome.LEFT, digest, -added))
 
 
-def temporary_database() -> sqlite3.Connection:
+def open_temporary_sqlite() -> sqlite3.Connection:
     rows = sqlite3.connect("")
     rows.execute("PRAGMA journal_mode = OFF")
     rows.execute("PRAGMA cache_size = -16384")  # A negative cache size is in KiB.
     return rows
 
 
-def _image(text: str | None) -> Image:
+def _parse_row_image(text: str | None) -> RowImage:
     return text.split("\t") if text else []

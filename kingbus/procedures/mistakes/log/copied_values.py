@@ -4,19 +4,21 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.statements.course import SchemaHistory, column_histories
+from kingbus.statements.course import SchemaHistory, trace_column_changes
 
-_EXPRESSIONS: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
-_PLACE: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
+_COLUMN_EXPRESSION_PATTERN: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
+_AFTER_CLAUSE_PATTERN: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
 
 
-def computed_from(course: SchemaHistory, present: list[str]) -> Iterator[tuple[str, str]]:
+def find_computed_column_sources(
+    course: SchemaHistory, present: list[str]
+) -> Iterator[tuple[str, str]]:
     """Yield each column from which an added column may have been computed, with a refusal message.
 
     The names are the current names in lower case, or "" for a dropped column. `present` lists the
     current columns except generated columns.
     """
-    columns = column_histories(course.steps)
+    columns = trace_column_changes(course.steps)
     names = [(name, name) for name in present]
     names += [(each.old, each.new) for each in columns if each.old]
     names += [(spec.name, each.new) for each in columns for _, spec in each.specs]
@@ -25,7 +27,11 @@ def computed_from(course: SchemaHistory, present: list[str]) -> Iterator[tuple[s
             continue
         step, spec = column.specs[0]
         is_computed = spec.is_generated or (spec.default is None and not spec.is_stamped)
-        if is_computed and (found := _EXPRESSIONS.search(_PLACE.sub("", step.statement.text))):
+        if is_computed and (
+            found := _COLUMN_EXPRESSION_PATTERN.search(
+                _AFTER_CLAUSE_PATTERN.sub("", step.statement.text)
+            )
+        ):
             for then, now in names:
                 if now != column.new and re.search(
                     rf"(?i)(?<!\w){re.escape(then)}(?!\w)", found[1]

@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
-from kingbus.binlog.table_map import BODY_AT
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.procedures.mistakes.columns.matching import map_columns
-from kingbus.procedures.mistakes.log.added_times import added_times
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.added_times import added_time_column_values
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.exact_rows import ExactTable
@@ -13,7 +13,7 @@ from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.statement import Table
 
 
-class Decoders:
+class RowDecoderCache:
     """A cache of decoders that convert row events, even those logged before an ALTER TABLE, into
     row images of the tables' current `columns`.
     """
@@ -21,7 +21,7 @@ class Decoders:
     def __init__(
         self,
         columns: Mapping[Table, Sequence[Definition]],
-        timeline: Timeline | None = None,
+        timeline: DdlTimeline | None = None,
         *,
         is_mariadb: bool,
     ) -> None:
@@ -29,7 +29,7 @@ class Decoders:
         """For tables with columns that later DDL has made uncertain, the only columns to decode.
         All other columns are missing from the row images.
         """
-        self.timeline = timeline or Timeline()
+        self.timeline = timeline or DdlTimeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
         self._known: dict[tuple[object, ...], ExactTable] = {}
@@ -45,7 +45,7 @@ class Decoders:
         only = only or self.only.get(table, ())
         # Leave the event header out of the cache key, because the header differs even between equal
         # table maps.
-        key = table, table_map[BODY_AT:], point, only
+        key = table, table_map[ROW_EVENT_BODY_OFFSET:], point, only
         if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             mapping = self.mapping(table, table_map, point, only)
@@ -62,5 +62,5 @@ class Decoders:
         course = self.timeline.course(Table(logged.schema, logged.name), point)
         mapping = map_columns(course, logged, self._columns[table], only) if course.steps else None
         if mapping and mapping.unknown:
-            mapping.added.update(added_times(course, self.timeline))
+            mapping.added.update(added_time_column_values(course, self.timeline))
         return mapping

@@ -42,7 +42,7 @@ class IndirectWrites:
         if statement.kind != DDL:
             self._written |= {table: turn for table in statement.tables if table not in self._plain}
         elif "TEMPORARY" not in statement.options:
-            self._define(statement)
+            self._record_ddl_statement(statement)
 
     def found(self, catalogue: Catalogue) -> Iterator[tuple[int, str]]:
         """Yield a description of each statement that may have changed any table through a view, a
@@ -61,31 +61,33 @@ class IndirectWrites:
                 if doubt := ask(name):
                     yield turn, f"{verb} {name}, {doubt}"
 
-    def _define(self, statement: Statement) -> None:
+    def _record_ddl_statement(self, statement: Statement) -> None:
         verb, what, subject = statement.verb, statement.object, statement.subject
         replaces = verb == "DROP" or "REPLACE" in statement.options
         if subject is not None and what == "TRIGGER":
-            self._forget_plain(statement.tables)
+            self._forget_triggerless_tables(statement.tables)
             # Suspect all written tables of the schema, because a statement that drops or replaces a
             # trigger does not name the former trigger's table.
             if replaces:
                 schema = Table(subject.db, ALL_TABLES)
-                self._mark_dropped(self._written, [schema], "whose schema has lost a trigger since")
+                self._mark_objects_dropped(
+                    self._written, [schema], "whose schema has lost a trigger since"
+                )
         elif subject is not None and what == "FUNCTION":
             if replaces:
-                self._mark_dropped(self._called, [Table(subject.db, subject.table)])
+                self._mark_objects_dropped(self._called, [Table(subject.db, subject.table)])
         elif statement.renames or (replaces and what in {"TABLE", "VIEW", "DATABASE"}):
-            self._forget_plain(statement.tables)
+            self._forget_triggerless_tables(statement.tables)
             for uses in (self._written, self._read, self._called):
-                self._mark_dropped(uses, statement.tables)
+                self._mark_objects_dropped(uses, statement.tables)
         if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.options:
             self._plain.update(statement.tables)
 
-    def _forget_plain(self, tables: Iterable[Table]) -> None:
+    def _forget_triggerless_tables(self, tables: Iterable[Table]) -> None:
         for table in tables:
             self._plain = {each for each in self._plain if not each.meets(table)}
 
-    def _mark_dropped(
+    def _mark_objects_dropped(
         self,
         uses: dict[Table, int],
         gone: Iterable[Table],

@@ -4,18 +4,18 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
-from kingbus.binlog.checksum import CRC_BYTES, RESIDUE
+from kingbus.binlog.checksum import CRC32_RESIDUE, CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES
+from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES
 from kingbus.binlog.payload import PayloadReader
 from kingbus.crc import crc32
 
-_TYPE_AND_SIZE: Final = Struct(f"<{EVENT_TYPE_AT}xB4xI").unpack_from
-_PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
+_UNPACK_EVENT_TYPE_AND_SIZE: Final = Struct(f"<{EVENT_TYPE_OFFSET}xB4xI").unpack_from
+_TRANSACTION_PAYLOAD_TYPE: Final = int(EventType.TRANSACTION_PAYLOAD)
 
 
-class EventCutter:
+class EventSplitter:
     """Splits a byte stream into binlog events, and calls `read` with each event minus its checksum.
 
     `name` identifies the stream in a MalformedEventError.
@@ -35,15 +35,19 @@ class EventCutter:
         outer += data
         while len(outer) >= (1 if self._payload_left else HEADER_BYTES):
             if self._payload_left:
-                self._unpack(_cut(outer, self._payload_left))
-            elif outer[EVENT_TYPE_AT] == _PAYLOAD:
-                self._payload, self._payload_left, self._crc = PayloadReader(), _size(outer), 0
-            elif len(outer) >= _size(outer):
-                self._read_plain()
+                self._decompress_payload_bytes(_pop_leading_bytes(outer, self._payload_left))
+            elif outer[EVENT_TYPE_OFFSET] == _TRANSACTION_PAYLOAD_TYPE:
+                self._payload, self._payload_left, self._crc = (
+                    PayloadReader(),
+                    _first_event_size(outer),
+                    0,
+                )
+            elif len(outer) >= _first_event_size(outer):
+                self._read_uncompressed_events()
             else:
                 break
 
-    def _read_plain(self) -> None:
+    def _read_uncompressed_events(self) -> None:
         """Pass on all complete events up to the next compressed transaction.
 
         This loop is optimized because a batch job can have millions of events.
@@ -52,10 +56,10 @@ class EventCutter:
         view, crc_bytes = memoryview(data), CRC_BYTES * self.has_checksums
         self._outer.clear()
         while at + HEADER_BYTES <= len(data):
-            type_, size = _TYPE_AND_SIZE(data, at)
-            if type_ == _PAYLOAD or size < HEADER_BYTES or at + size > len(data):
+            type_, size = _UNPACK_EVENT_TYPE_AND_SIZE(data, at)
+            if type_ == _TRANSACTION_PAYLOAD_TYPE or size < HEADER_BYTES or at + size > len(data):
                 break
-            self._check(crc32(view[at : at + size]))
+            self._verify_event_checksum(crc32(view[at : at + size]))
             read(data[at : at + size - crc_bytes])
             at += size
         self._outer += view[at:]
@@ -64,32 +68,32 @@ class EventCutter:
         if self._outer or self._inner or self._payload_left:
             raise MalformedEventError(f"{self.name} ends within an event")
 
-    def _check(self, crc: int) -> None:
-        if self.has_checksums and crc != RESIDUE:
+    def _verify_event_checksum(self, crc: int) -> None:
+        if self.has_checksums and crc != CRC32_RESIDUE:
             raise MalformedEventError(f"an event of {self.name} has a wrong checksum")
 
-    def _unpack(self, part: bytes) -> None:
+    def _decompress_payload_bytes(self, part: bytes) -> None:
         inner = self._inner
         self._payload_left -= len(part)
         self._crc = crc32(part, self._crc)
         for data in self._payload.unpack(part):
             inner += data
-            while len(inner) >= HEADER_BYTES and len(inner) >= (size := _size(inner)):
-                self._read(_cut(inner, size))
+            while len(inner) >= HEADER_BYTES and len(inner) >= (size := _first_event_size(inner)):
+                self._read(_pop_leading_bytes(inner, size))
         if not self._payload_left:
-            self._check(self._crc)
+            self._verify_event_checksum(self._crc)
             if not self._payload.is_complete:
                 raise MalformedEventError(f"the compressed events of {self.name} are truncated")
 
 
-def _size(events: bytearray) -> int:
-    size = int.from_bytes(events[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
+def _first_event_size(events: bytearray) -> int:
+    size = int.from_bytes(events[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
     if size < HEADER_BYTES:
         raise MalformedEventError(f"an event of {size} bytes")
     return size
 
 
-def _cut(data: bytearray, size: int) -> bytes:
+def _pop_leading_bytes(data: bytearray, size: int) -> bytes:
     part = bytes(memoryview(data)[:size])
     del data[:size]
     return part

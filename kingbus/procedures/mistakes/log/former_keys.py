@@ -6,15 +6,15 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.course import column_histories
+from kingbus.statements.course import trace_column_changes
 from kingbus.statements.statement import Statement, Table
 
-_RULE: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
-_DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|PRIMARY|CONSTRAINT)\b")
-_REBUILT: Final = re.compile(
+_ON_DELETE_ACTION_PATTERN: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
+_DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|PRIMARY|CONSTRAINT)\b")
+_REBUILT_FOREIGN_KEY_PATTERN: Final = re.compile(
     r"DROP FOREIGN KEY `_*([^`]+)`, ADD CONSTRAINT `_*\1` FOREIGN KEY \([^)]+\)"
     r" REFERENCES `([^`]+)`\.`([^`]+)`"
 )
@@ -23,7 +23,7 @@ rules.
 """
 
 
-def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table]) -> bool:
+def drops_no_cascading_key(timeline: DdlTimeline, point: int, parents: Collection[Table]) -> bool:
     """Tell whether the DDL at `point` certainly dropped no foreign key that cascaded from
     `parents`.
 
@@ -34,13 +34,13 @@ def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table])
     if statement.has_unknown_tables or not statement.tables:
         return False
     names = {name for parent in parents for name in timeline.tables.names(parent)}
-    if _rebuilds_keys(timeline, point):
-        return not _may_cascade(statement, names)
-    return had_no_cascade(timeline, statement.tables[0], point, parents)
+    if _only_rebuilds_foreign_keys(timeline, point):
+        return not _may_define_cascading_key(statement, names)
+    return had_no_cascading_key(timeline, statement.tables[0], point, parents)
 
 
-def had_no_cascade(
-    timeline: Timeline, child: Table, point: int, parents: Collection[Table]
+def had_no_cascading_key(
+    timeline: DdlTimeline, child: Table, point: int, parents: Collection[Table]
 ) -> bool:
     """Tell whether the binlog proves that the table `child` had no foreign key that cascaded
     deletes from the tables `parents`.
@@ -50,10 +50,12 @@ def had_no_cascade(
     if timeline.course(child, point).former is None:
         return False
     names = {name for parent in parents for name in timeline.tables.names(parent)}
-    return not any(_may_cascade(each.statement, names) for each in timeline.ddl[:point])
+    return not any(
+        _may_define_cascading_key(each.statement, names) for each in timeline.ddl[:point]
+    )
 
 
-def replaced_tables(timeline: Timeline) -> Iterator[Table]:
+def find_replaced_tables(timeline: DdlTimeline) -> Iterator[Table]:
     """Yield the tables that were dropped since, with their foreign keys, and replaced by a renamed
     table.
     """
@@ -65,14 +67,16 @@ def replaced_tables(timeline: Timeline) -> Iterator[Table]:
             yield table
 
 
-def may_have_referred(
-    timeline: Timeline, catalogue: Catalogue, child: Table, parent: TableStructure
+def may_have_had_foreign_key(
+    timeline: DdlTimeline, catalogue: Catalogue, child: Table, parent: TableStructure
 ) -> bool:
     """Tell whether `child` may have had a foreign key to `parent`.
 
     A dropped foreign key leaves indexed columns of the same type in both tables.
     """
-    own, theirs = (_key_types(timeline, catalogue, each) for each in (child, parent.table))
+    own, theirs = (
+        _indexed_column_types(timeline, catalogue, each) for each in (child, parent.table)
+    )
     if own is None or theirs is None:
         return True
     if child == parent.table and len(parent.key) == 1:
@@ -82,7 +86,9 @@ def may_have_referred(
     return not set(own.values()).isdisjoint(theirs.values())
 
 
-def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[str, str] | None:
+def _indexed_column_types(
+    timeline: DdlTimeline, catalogue: Catalogue, table: Table
+) -> dict[str, str] | None:
     """Map each column that may have started an index to its type, or return None if that is
     unknown.
 
@@ -91,18 +97,18 @@ def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[s
     """
     former = timeline.former(table, timeline.start)
     steps = timeline.course(former, timeline.start).steps if former else ()
-    if any(each.old for each in column_histories(steps)) or not catalogue.is_readable(table):
+    if any(each.old for each in trace_column_changes(steps)) or not catalogue.is_readable(table):
         return None
     types = {
         each.name.lower(): each.type if each.type.endswith("int") else ""
         for each in catalogue.columns(table)
     }
-    if not former or any(_DROPS_INDEX.search(step.statement.text) for step in steps):
+    if not former or any(_DROP_INDEX_PATTERN.search(step.statement.text) for step in steps):
         return types
-    return {name: types.get(name, "") for name in catalogue.leading_columns(table)}
+    return {name: types.get(name, "") for name in catalogue.read_first_index_columns(table)}
 
 
-def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) -> bool:
+def foreign_keys_added_after(timeline: DdlTimeline, point: int, keys: Sequence[ForeignKey]) -> bool:
     """Tell whether each of these foreign keys was added by a DDL statement at index `point` or
     later, so that an earlier DELETE cannot have cascaded through it.
     """
@@ -127,12 +133,14 @@ def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) 
     return len({key.child for key in keys}) == len(keys) and all(map(is_added, keys))
 
 
-def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
+def _only_rebuilds_foreign_keys(timeline: DdlTimeline, point: int) -> bool:
     """Tell whether the statement only moves foreign keys from a swapped-out table to its
     replacement.
     """
     text, history = timeline.ddl[point].statement.text, timeline.tables
-    parents = [Table(schema, name) for _, schema, name in _REBUILT.findall(text)]
+    parents = [
+        Table(schema, name) for _, schema, name in _REBUILT_FOREIGN_KEY_PATTERN.findall(text)
+    ]
 
     def is_just_swapped(parent: Table) -> bool:
         old = history.name_at(Table(parent.schema, f"_{parent.name}_old"), point, timeline.start)
@@ -142,11 +150,11 @@ def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
     return 0 < len(parents) == len(drops) and all(map(is_just_swapped, parents))
 
 
-def _may_cascade(statement: Statement, parents: Collection[Table]) -> bool:
+def _may_define_cascading_key(statement: Statement, parents: Collection[Table]) -> bool:
     """Tell whether a statement may define a foreign key that cascades from `parents`; True if
     unsure.
     """
     clauses = re.sub('[`"]', " ", statement.text.lower()).partition("references")[2]
     words = set(re.findall(r"\w+", clauses))
     is_named = any(words.issuperset(re.findall(r"\w+", each.name.lower())) for each in parents)
-    return is_named and bool(_RULE.search(clauses))
+    return is_named and bool(_ON_DELETE_ACTION_PATTERN.search(clauses))

@@ -9,11 +9,11 @@ from typing import Any
 from kingbus.binlog.gtid import GtidSet
 from kingbus.search.question import transactions
 
-Found = Mapping[str, Any]
+FoundTransaction = Mapping[str, Any]
 """A transaction as `GET /binlog/find` describes it."""
 
 
-def gtids_of(found: Iterable[Found]) -> GtidSet:
+def gtid_set_of_transactions(found: Iterable[FoundTransaction]) -> GtidSet:
     """Return the GTIDs of these transactions as a set."""
     gtids = GtidSet()
     for uuid, tag, number in map(_parse_gtid, found):
@@ -21,18 +21,18 @@ def gtids_of(found: Iterable[Found]) -> GtidSet:
     return gtids
 
 
-def is_among(found: Found, gtids: GtidSet) -> bool:
+def is_in_gtid_set(found: FoundTransaction, gtids: GtidSet) -> bool:
     """Tell whether the GTID set contains the GTID of this transaction from a binlog search."""
     return gtids.contains_gtid(*_parse_gtid(found))
 
 
-def _parse_gtid(found: Found) -> tuple[bytes, str, int]:
+def _parse_gtid(found: FoundTransaction) -> tuple[bytes, str, int]:
     origin = found["gtid"].rstrip(digits)
-    return *_origin(origin), int(found["gtid"][len(origin) :])
+    return *_parse_uuid_and_tag(origin), int(found["gtid"][len(origin) :])
 
 
 @lru_cache
-def _origin(text: str) -> tuple[bytes, str]:
+def _parse_uuid_and_tag(text: str) -> tuple[bytes, str]:
     """Parse the UUID and the tag from a GTID without its number.
 
     The result is cached, because parsing every GTID of a large job would take seconds.
@@ -40,11 +40,11 @@ def _origin(text: str) -> tuple[bytes, str]:
     return next(transactions(f"{text}1").runs())[:2]
 
 
-def time_of(found: Found) -> datetime:
+def transaction_time(found: FoundTransaction) -> datetime:
     return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
 
 
-def is_after(one: Found, other: Found) -> bool:
+def is_logged_after(one: FoundTransaction, other: FoundTransaction) -> bool:
     """Tell whether `one` was logged after `other`, judging by positions or by one server's GTIDs.
 
     If neither is comparable, a later file name or a later time decides.
@@ -54,4 +54,4 @@ def is_after(one: Found, other: Found) -> bool:
     runs = [run for found in (one, other) for run in transactions(found["gtid"] or "").runs()]
     if len(runs) == 2 and runs[0][:2] == runs[1][:2]:
         return runs[0][2] > runs[1][2]
-    return one["file"] > other["file"] or time_of(one) > time_of(other)
+    return one["file"] > other["file"] or transaction_time(one) > transaction_time(other)

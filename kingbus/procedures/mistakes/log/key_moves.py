@@ -7,14 +7,14 @@ from enum import Enum, auto
 from itertools import compress
 from typing import NamedTuple
 
-from kingbus.procedures.mistakes.log.changes import steps_of
-from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.changes import row_changes_of_event
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.key_weights import Key
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import RowEventRun
 from kingbus.rows.errors import AlteredError, InexactError
-from kingbus.rows.exact_rows import Image
+from kingbus.rows.exact_rows import RowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE
@@ -29,7 +29,7 @@ class KeyChanger(Enum):
     OTHERS = auto()
 
 
-class KeyMove(NamedTuple):
+class ParentKeyChange(NamedTuple):
     """A change of a parent row's key. `old` or `new` is empty if the key is absent or was not
     logged.
     """
@@ -44,9 +44,9 @@ class KeyMove(NamedTuple):
     """
 
 
-def key_moves(
-    key: ForeignKey, mistake: Mistake, later: LaterLog, decoders: Decoders
-) -> Iterator[KeyMove]:
+def read_parent_key_changes(
+    key: ForeignKey, mistake: Mistake, later: LaterLog, decoders: RowDecoderCache
+) -> Iterator[ParentKeyChange]:
     """Yield the changes of the key values that a foreign key refers to, oldest first.
 
     Raises InexactError.
@@ -56,7 +56,7 @@ def key_moves(
     # Remember the positions in the DDL history at which a later ALTER TABLE leaves only the key's
     # columns decodable.
     doubtful: set[int] = set()
-    for run, mover in _runs(key, mistake, later):
+    for run, mover in _parent_table_row_events(key, mistake, later):
         only = key.referenced if run.point in doubtful else ()
         try:
             decoder = decoders.of(key.parent, run.table_map, run.point, only)
@@ -67,8 +67,8 @@ def key_moves(
         places = list(map(names.index, key.referenced))
         stored = [not each.is_generated for each in decoder.columns]
         for rows in decoder.decode_all(run.events):
-            for before, whole in steps_of(rows):
-                old, new = key_of(before, places), key_of(whole, places)
+            for before, whole in row_changes_of_event(rows):
+                old, new = key_values_of_image(before, places), key_values_of_image(whole, places)
                 if old == new:
                     continue
                 if not all(new):
@@ -79,10 +79,12 @@ def key_moves(
                     # Hash no values if only some columns were decoded, because a subset of the
                     # columns cannot prove that the same row has come back.
                     values = ""
-                yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
+                yield ParentKeyChange(
+                    old, new, run.turn, mover, hashlib.sha256(values.encode()).digest()
+                )
 
 
-def key_of(image: Image, places: Sequence[int]) -> Key:
+def key_values_of_image(image: RowImage, places: Sequence[int]) -> Key:
     """Return a key's values in a row image, or an empty tuple if there is no row or a value is
     NULL.
     """
@@ -90,7 +92,7 @@ def key_of(image: Image, places: Sequence[int]) -> Key:
     return () if NULL in values else tuple(values)
 
 
-def _runs(
+def _parent_table_row_events(
     key: ForeignKey, mistake: Mistake, later: LaterLog
 ) -> Iterator[tuple[RowEventRun, KeyChanger]]:
     """Yield the parent table's row events in log order, each with the kind of transaction that

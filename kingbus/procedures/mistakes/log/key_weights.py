@@ -6,20 +6,20 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from kingbus.procedures.mistakes.shapes import quoted
-from kingbus.rows.definitions import Ask, Definition
+from kingbus.rows.definitions import Definition, QueryFunction
 
 Key = tuple[str, ...]
 """The value of a key, as one SQL literal for each of the key's columns."""
 
-_STATEMENT_BYTES: Final = 1 << 16
+_WEIGHT_QUERY_BYTES: Final = 1 << 16
 
 
-class KeyWeights:
+class KeyNormalizer:
     """Computes comparable forms of keys on these columns. It queries the server only for text
     columns.
     """
 
-    def __init__(self, columns: Sequence[Definition], ask: Ask) -> None:
+    def __init__(self, columns: Sequence[Definition], ask: QueryFunction) -> None:
         self._columns = columns
         self._ask = ask
 
@@ -31,29 +31,35 @@ class KeyWeights:
         that differ only in a trailing no-break space or NUL.
         """
         distinct = list(set(keys))
-        parts = map(self._weigh, self._columns, zip(*distinct, strict=True))
+        parts = map(self._normalize_column_values, self._columns, zip(*distinct, strict=True))
         return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
 
-    def _weigh(self, column: Definition, literals: Sequence[str]) -> Iterable[str]:
+    def _normalize_column_values(
+        self, column: Definition, literals: Sequence[str]
+    ) -> Iterable[str]:
         if column.type in {"char", "varchar"}:
-            return self._weigh_texts(column, literals)
+            return self._query_collation_weights(column, literals)
         if column.type in {"decimal", "datetime", "timestamp", "time"}:
             return map(_without_trailing_zeros, literals)
         return literals
 
-    def _weigh_texts(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
+    def _query_collation_weights(
+        self, column: Definition, literals: Sequence[str]
+    ) -> Iterator[str]:
         # Strip trailing spaces, because a VARCHAR with trailing spaces can refer to a CHAR through
         # a foreign key even without PAD SPACE.
-        texts = (f"RTRIM({_collated(each, column)})" for each in literals)
+        texts = (f"RTRIM({_collated_literal_sql(each, column)})" for each in literals)
         # Also trim trailing characters that have the same collation weight as a space, as the
         # no-break space often does.
-        space = _weight(_collated("' '", column), column)
+        space = _weight_string_sql(_collated_literal_sql("' '", column), column)
         ((digits,),) = self._ask(f"SELECT HEX({space})", ())
-        weights = (f"TRIM(TRAILING X'{digits}' FROM {_weight(each, column)})" for each in texts)
+        weights = (
+            f"TRIM(TRAILING X'{digits}' FROM {_weight_string_sql(each, column)})" for each in texts
+        )
         # Fetch a hash of each collation weight, because a weight can be many times as long as its
         # text.
         terms = [f"IFNULL(SHA2({each}, 224), '-')" for each in weights]
-        count = max(1, _STATEMENT_BYTES // max(map(len, terms)))
+        count = max(1, _WEIGHT_QUERY_BYTES // max(map(len, terms)))
         for at in range(0, len(terms), count):
             listed = ",".join(terms[at : at + count])
             ((found,),) = self._ask(f"SELECT CONCAT_WS(',', {listed})", ())
@@ -68,12 +74,12 @@ def _without_trailing_zeros(literal: str) -> str:
     return f"{whole}.{fraction.rstrip('0')}"
 
 
-def _weight(text: str, column: Definition) -> str:
+def _weight_string_sql(text: str, column: Definition) -> str:
     # Use only level 1 in MariaDB's accent-insensitive, case-sensitive collations, because their
     # case level also encodes accents.
     level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
     return f"WEIGHT_STRING({text}{level})"
 
 
-def _collated(literal: str, column: Definition) -> str:
+def _collated_literal_sql(literal: str, column: Definition) -> str:
     return f"CONVERT({literal} USING {quoted(column.charset)}) COLLATE {quoted(column.collation)}"

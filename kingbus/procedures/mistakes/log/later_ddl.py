@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, EventHeader
-from kingbus.procedures.mistakes.log.found import Found
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, EventHeader
+from kingbus.procedures.mistakes.log.found import FoundTransaction
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
@@ -13,7 +13,7 @@ from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
 class LoggedDdl(NamedTuple):
     """A DDL statement, with the GTID event of its transaction and its own query event."""
 
-    found: Found
+    found: FoundTransaction
     gtid_event: bytes
     statement: Statement
     query: Query | None
@@ -42,10 +42,10 @@ class LoggedDdl(NamedTuple):
         return self.header.timestamp + seconds
 
 
-class LaterDdl(TransactionReader):
+class DdlStatementReader(TransactionReader):
     """Collects the DDL statements of the transactions `found`."""
 
-    def __init__(self, found: Iterable[Found]) -> None:
+    def __init__(self, found: Iterable[FoundTransaction]) -> None:
         super().__init__()
         self.logged: list[LoggedDdl] = []
         self._found = {hit["gtid"]: hit for hit in found}
@@ -53,7 +53,7 @@ class LaterDdl(TransactionReader):
 
     def _read(self, event: bytes) -> None:
         first = self._first_events.setdefault(self.gtid, event)
-        if event[EVENT_TYPE_AT] not in QUERIES:
+        if event[EVENT_TYPE_OFFSET] not in QUERIES:
             return
         if (statement := statement_of(event)).kind == DDL and not statement.is_unfinished:
             self.logged.append(

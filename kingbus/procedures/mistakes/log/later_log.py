@@ -9,10 +9,10 @@ from itertools import pairwise
 from typing import Final
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.detours import IndirectWrites
-from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import RowEventRun
 from kingbus.procedures.mistakes.shapes import Catalogue
@@ -27,13 +27,13 @@ from kingbus.statements.statement import (
     is_begin,
     statement_of,
 )
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-UNDO_MARK: Final = "kingbus_undo"
+UNDO_SAVEPOINT_NAME: Final = "kingbus_undo"
 """The name of the savepoint that marks an undo in the log. Every server logs savepoints, and they
 need no privilege.
 """
-_FIRST_EVENTS: Final = frozenset(
+_GTID_EVENT_TYPES: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
 
@@ -57,7 +57,7 @@ class LaterLog:
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
                 self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
-        self.cutter = EventCutter(self._read, "the later log")
+        self.cutter = EventSplitter(self._read, "the later log")
         self.is_whole = False
         """Whether all transactions that the server has logged since the transactions to undo were
         read from the relay.
@@ -83,7 +83,7 @@ class LaterLog:
         return {*self.tables}.union(*map(self._timeline.tables.names, self.tables))
 
     @property
-    def excludes_undo(self) -> bool:
+    def proves_no_earlier_undo(self) -> bool:
         """Whether the later log proves that no undo has changed the watched tables."""
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
@@ -94,7 +94,9 @@ class LaterLog:
         for turn, text in self._detours.found(catalogue):
             for table, since in self.tables.items():
                 if since <= turn:
-                    self.unread.setdefault(table, f"a logged statement {plain(text, 400)}")
+                    self.unread.setdefault(
+                        table, f"a logged statement {escape_and_truncate(text, 400)}"
+                    )
 
     def has_rows_of(self, table: Table) -> bool:
         return table in self._ends
@@ -106,25 +108,25 @@ class LaterLog:
                 yield run._replace(is_undo=True) if number % 2 else run
 
     def _read(self, event: bytes) -> None:
-        type_ = event[EVENT_TYPE_AT]
-        if type_ in _FIRST_EVENTS:
+        type_ = event[EVENT_TYPE_OFFSET]
+        if type_ in _GTID_EVENT_TYPES:
             self._is_mistake = event in self._mistake.turns
             self._turn = self._mistake.turns.get(event, self._turn)
             self._begun = self._spool.size
-            self._advance_timeline(event)
+            self._advance_ddl_position(event)
         elif self._is_mistake:
             pass
         elif type_ == EventType.TABLE_MAP:
-            self._spool.note_map(event)
+            self._spool.record_table_map(event)
         elif type_ in ROW_EVENTS:
-            mapped = self._spool.map_of(event)
-            if mapped and mapped.is_present and self._matters(table := mapped.table):
+            mapped = self._spool.table_map_of_row_event(event)
+            if mapped and mapped.is_present and self._is_table_watched(table := mapped.table):
                 self._spool.add(event, self._turn)
                 self._ends[table] = self._spool.size
         elif type_ in QUERIES and not is_begin(event):
             self._read_statement(statement_of(event))
 
-    def _advance_timeline(self, gtid_event: bytes) -> None:
+    def _advance_ddl_position(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
         # Refuse the undo if the binlog's order of transactions and DDL differs from the order that
         # the earlier search found. A search orders the transactions of different servers by their
@@ -136,15 +138,15 @@ class LaterLog:
             )
         self._spool.begin(self._point)
 
-    def _matters(self, table: Table) -> bool:
+    def _is_table_watched(self, table: Table) -> bool:
         return self.tables.get(table, self._turn + 1) <= self._turn
 
     def _read_statement(self, statement: Statement) -> None:
-        if (statement.verb, statement.label) == ("SAVEPOINT", UNDO_MARK):
+        if (statement.verb, statement.label) == ("SAVEPOINT", UNDO_SAVEPOINT_NAME):
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
         self._detours.take(statement, self._turn)
         if statement.kind not in {"", DDL} or statement.has_unknown_tables:
-            for table in filter(self._matters, self.tables):
-                if statement.may_name(self._timeline.former(table, self._point) or table):
+            for table in filter(self._is_table_watched, self.tables):
+                if statement.may_change_table(self._timeline.former(table, self._point) or table):
                     self.unread[table] = "they were logged as statements"

@@ -9,27 +9,27 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.procedures.mistakes.log.later_log import UNDO_MARK
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.procedures.mistakes.log.later_log import UNDO_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.rows.exact_rows import stored_values
+from kingbus.rows.exact_rows import split_raw_row_values
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.table_maps import MappedTable, decode_table_map
 from kingbus.rows.time_literals import TIME_TYPES
 from kingbus.statements.statement import UPDATE, Statement, Table
 
-BULK_ROWS: Final = 10
+BULK_UPDATE_ROWS_MIN: Final = 10
 """The number of rows from which an update counts as bulk, or single-row updates count as a
 backfill.
 """
 
-NamesOf: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
+ColumnNameResolver: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
 """A function that returns the current, lower-case name of each column in a table map.
 
 Its arguments are a GTID, the logged table name and the table map. The result is empty if the names
 are unknown, and None if the map belongs to another table.
 """
-_Row: TypeAlias = Mapping[int, bytes | None]
+_RawValuesByColumn: TypeAlias = Mapping[int, bytes | None]
 
 
 @dataclass(slots=True)
@@ -44,25 +44,27 @@ class _Transaction:
     is_undo: bool = False
 
 
-class LaterUpdates(TransactionReader):
+class LaterUpdateClassifier(TransactionReader):
     """Classifies the later updates of one table. `watched` lists the columns that DDL has changed.
 
     Each of `backfill`, `single` and `bulk` is the GTID of the first transaction of its kind, with
     the columns that the transaction changed.
     """
 
-    def __init__(self, watched: Collection[str], names_of: NamesOf, *, is_mariadb: bool) -> None:
+    def __init__(
+        self, watched: Collection[str], names_of: ColumnNameResolver, *, is_mariadb: bool
+    ) -> None:
         super().__init__()
         self.backfill: tuple[str, list[str]] | None = None
         """The first transaction that looks like a backfill, with its columns. It updated a recently
-        altered column in several rows, or raised the total of such rows to `BULK_ROWS`.
+        altered column in several rows, or raised the total of such rows to `BULK_UPDATE_ROWS_MIN`.
         """
         self.single: tuple[str, list[str]] | None = None
         """The first transaction that updated only recently altered columns of one row, as a
         row-by-row backfill would, with those columns.
         """
         self.bulk: tuple[str, list[str]] | None = None
-        """The first transaction that updated at least `BULK_ROWS` rows."""
+        """The first transaction that updated at least `BULK_UPDATE_ROWS_MIN` rows."""
         self._watched = set(watched)
         self._names_of = names_of
         self._is_mariadb = is_mariadb
@@ -87,31 +89,38 @@ class LaterUpdates(TransactionReader):
             return
         for name, rows in current.watched.items():
             self._changed_rows[name] |= rows
-            if len(rows) > 1 or len(self._changed_rows[name]) >= BULK_ROWS:
+            if len(rows) > 1 or len(self._changed_rows[name]) >= BULK_UPDATE_ROWS_MIN:
                 self.backfill = self.backfill or (self.gtid, sorted(current.watched))
         if current.watched and not current.has_other_purpose:
             self.single = self.single or (self.gtid, sorted(current.watched))
-        if current.rows >= BULK_ROWS:
+        if current.rows >= BULK_UPDATE_ROWS_MIN:
             self.bulk = self.bulk or (self.gtid, sorted(current.columns - {""}))
 
     def _read_statement(self, statement: Statement) -> None:
-        self._current.is_undo |= (statement.verb, statement.label) == ("SAVEPOINT", UNDO_MARK)
+        self._current.is_undo |= (statement.verb, statement.label) == (
+            "SAVEPOINT",
+            UNDO_SAVEPOINT_NAME,
+        )
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         current = self._current
-        is_clear = current.rows >= BULK_ROWS and (
+        is_clear = current.rows >= BULK_UPDATE_ROWS_MIN and (
             not self._watched or any(len(rows) > 1 for rows in current.watched.values())
         )
-        if is_clear or ROW_EVENTS[event[EVENT_TYPE_AT]] != UPDATE:
+        if is_clear or ROW_EVENTS[event[EVENT_TYPE_OFFSET]] != UPDATE:
             return
         if (names := self._names_of(self.gtid, table, table_map)) is not None:
             mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             by_number = dict(enumerate(names))
-            for before, after in zip(*stored_values(mapped, event), strict=True):
-                self._read_row(mapped, by_number, before, after)
+            for before, after in zip(*split_raw_row_values(mapped, event), strict=True):
+                self._record_updated_row(mapped, by_number, before, after)
 
-    def _read_row(
-        self, mapped: MappedTable, names: Mapping[int, str], before: _Row, after: _Row
+    def _record_updated_row(
+        self,
+        mapped: MappedTable,
+        names: Mapping[int, str],
+        before: _RawValuesByColumn,
+        after: _RawValuesByColumn,
     ) -> None:
         current = self._current
         places = [at for at, value in after.items() if at not in before or before[at] != value]
@@ -124,7 +133,7 @@ class LaterUpdates(TransactionReader):
             and mapped.columns[at].type not in TIME_TYPES
             # Ignore a column that increases by one, because it is probably a version counter or a
             # flag.
-            and _number(after[at]) != _number(before.get(at)) + 1
+            and _little_endian_integer(after[at]) != _little_endian_integer(before.get(at)) + 1
             for at in places
         )
         # The key is unknown, so a row is recognized by the values that its last update left.
@@ -136,5 +145,5 @@ class LaterUpdates(TransactionReader):
                 current.watched[name].add(row)
 
 
-def _number(value: bytes | None) -> int:
+def _little_endian_integer(value: bytes | None) -> int:
     return int.from_bytes(value or b"", "little")

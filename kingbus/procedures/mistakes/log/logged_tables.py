@@ -7,44 +7,44 @@ from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
 
-from kingbus.procedures.mistakes.columns.widening import logged_literal
+from kingbus.procedures.mistakes.columns.widening import constant_to_row_literal
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.changes import (
     Change,
-    KeyedRows,
+    KeyedRowTracker,
     LaterOutcome,
-    LaterStep,
+    LaterRowChange,
+    NumberedRowChanges,
     Step,
-    Turn,
-    UndoStep,
+    UndoRowChange,
     complete_after_image,
-    keyless_changes,
+    net_changes_without_key,
 )
-from kingbus.procedures.mistakes.log.copied_values import computed_from
-from kingbus.procedures.mistakes.log.decoders import Decoders
-from kingbus.procedures.mistakes.log.key_moves import key_moves
-from kingbus.procedures.mistakes.log.key_weights import KeyWeights
+from kingbus.procedures.mistakes.log.copied_values import find_computed_column_sources
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
+from kingbus.procedures.mistakes.log.key_moves import read_parent_key_changes
+from kingbus.procedures.mistakes.log.key_weights import KeyNormalizer
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.new_rows import NewRows
-from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
+from kingbus.procedures.mistakes.log.new_rows import InsertedRowTracker
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
 from kingbus.procedures.mistakes.log.spools import RowEventRun, group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.comparisons import ExactColumn
-from kingbus.rows.definitions import Ask
+from kingbus.rows.definitions import QueryFunction
 from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import Image
+from kingbus.rows.exact_rows import RowImage
 from kingbus.rows.sessions import NULL
 from kingbus.statements.statement import DELETE, INSERT, Table
 
-_NAMED_COLUMNS: Final = 4
-_CLOCK_NAME: Final = re.compile(
+_ROW_LABEL_COLUMNS_MAX: Final = 4
+_UPDATED_AT_NAME_PATTERN: Final = re.compile(
     r"(?i)(last|date)?_?(updated?|modified|changed)_?(at|on|date|time|ts)?"
 )
 """Matches the usual names of a column that stores the time of a row's last change."""
 
 
-class LoggedTable:
+class TableChangeDecoder:
     """Decodes the row events that the transactions to undo, and later transactions, have logged for
     one table.
 
@@ -56,8 +56,8 @@ class LoggedTable:
         mistake: Mistake,
         later: LaterLog,
         shape: TableStructure,
-        decoders: Decoders,
-        ask: Ask,
+        decoders: RowDecoderCache,
+        ask: QueryFunction,
         limit: int,
     ) -> None:
         """Prepare to decode the table's row events. `limit` is the maximum number of rows inserted
@@ -96,7 +96,9 @@ class LoggedTable:
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
         self.key = [self.places[name] for name in shape.key]
         self._filled = {
-            at: self._logged_default(at) for at in self.added if at in self.key or not self.key
+            at: self._default_as_row_literal(at)
+            for at in self.added
+            if at in self.key or not self.key
         }
         """The default values of the identifying columns that were added after the row events were
         logged. Old row images are filled with these values, so that their rows can be found.
@@ -104,32 +106,34 @@ class LoggedTable:
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         names = [self.columns[at].name.lower() for at in stored]
-        self._sources = dict(computed_from(self.course, names))
-        self.named = self.key or stored[:_NAMED_COLUMNS]
+        self._sources = dict(find_computed_column_sources(self.course, names))
+        self.named = self.key or stored[:_ROW_LABEL_COLUMNS_MAX]
         """The indexes of the columns that identify a row in a report."""
-        self.new_rows = NewRows(self.key, self.named, limit)
+        self.new_rows = InsertedRowTracker(self.key, self.named, limit)
         """The rows that other transactions have inserted since the mistake. The attribute is filled
         once `changes` has run, or once `frees_keys_later` has returned False.
         """
-        self.clocks = {at for at, each in enumerate(self.columns) if _is_clock(each)}
+        self.clocks = {at for at, each in enumerate(self.columns) if _is_updated_at_column(each)}
         self.clocks -= set(self.key)
-        self.rows = KeyedRows(self.key, self.clocks)
+        self.rows = KeyedRowTracker(self.key, self.clocks)
         self.updated: dict[str, bool] = {}
         """The updated columns that a foreign key refers to, each with whether an update set it to
         NULL. The method `changes` fills this dictionary.
         """
         self._referenced = {name for key in shape.children for name in key.referenced}
-        self.parents: list[ParentKeys] = []
+        self.parents: list[ParentKeyTracker] = []
         """One tracker for each parent table that has changed since the mistake. A tracker detects
         whether a referenced key now belongs to a different parent row.
         """
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
             places = [self.places[name] for name in key.columns]
-            weights = KeyWeights([defined[name] for name in key.columns], ask)
-            moves = key_moves(key, mistake, later, decoders)
+            weights = KeyNormalizer([defined[name] for name in key.columns], ask)
+            moves = read_parent_key_changes(key, mistake, later, decoders)
             moves_rows = bool(key.on_update) and not set(key.columns).isdisjoint(shape.key)
-            self.parents.append(ParentKeys(key, places, moves, weights, moves_rows=moves_rows))
+            self.parents.append(
+                ParentKeyTracker(key, places, moves, weights, moves_rows=moves_rows)
+            )
 
     @property
     def unread(self) -> dict[Table, str]:
@@ -144,9 +148,9 @@ class LoggedTable:
             return NULL
         return self._oldest.default(self._kept[at])
 
-    def _logged_default(self, at: int) -> str:
+    def _default_as_row_literal(self, at: int) -> str:
         table, constant = self.shape.table, self.default(at)
-        literal = logged_literal(constant, self.shape.columns[self._kept[at]])
+        literal = constant_to_row_literal(constant, self.shape.columns[self._kept[at]])
         if not literal and self._later.has_rows_of(table):
             self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
         return literal or constant
@@ -159,12 +163,12 @@ class LoggedTable:
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
         """Yield the net change of each row, and call `advance` with the number of bytes decoded."""
-        steps = self._all_steps(advance)
+        steps = self._merge_all_row_changes(advance)
         if self._later.has_rows_of(self.shape.table):
             steps = self.new_rows.watch(steps)
         is_plain = len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT})
         if not self.key:
-            changes = keyless_changes(steps)
+            changes = net_changes_without_key(steps)
         elif is_plain and not self._later.has_rows_of(self.shape.table):
             # A single transaction that only inserts or only deletes cannot change a row twice, so
             # each row change is already a net change.
@@ -173,10 +177,10 @@ class LoggedTable:
             changes = self.rows.changes(steps)
         for each in changes:
             if each.is_replaced or not (each.former and each.left):
-                self._require(each.former, self.added)
-                self._require(each.left, self.added)
+                self._require_full_row_image(each.former, self.added)
+                self._require_full_row_image(each.left, self.added)
             if self.is_migrated and not each.fate and NULL in each.former:
-                self._check_nulls(each)
+                self._check_restored_nulls(each)
             if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
                 yield each._replace(fate=LaterOutcome.ADOPTED)
             else:
@@ -184,64 +188,68 @@ class LoggedTable:
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """Iterate over every row change of the mistake, oldest first."""
-        return chain.from_iterable(steps for _, steps in self._mistake_steps_by_turn(advance))
+        return chain.from_iterable(steps for _, steps in self._decode_mistake_changes(advance))
 
     def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
         """Tell whether a later transaction has deleted a row of the table or changed a row's
         key.
         """
-        steps = chain.from_iterable(steps for _, steps in self._later_steps_by_turn(advance))
+        steps = chain.from_iterable(steps for _, steps in self._decode_later_changes(advance))
         return any(
             before and (not after or any(before[at] != after[at] for at in self.key))
             for before, after in self.new_rows.watch(steps)
         )
 
-    def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+    def _merge_all_row_changes(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """Merge the row changes of the transactions to undo and of all other transactions, in
         binlog order.
         """
         turns = heapq.merge(
-            self._mistake_steps_by_turn(advance),
-            self._later_steps_by_turn(advance),
+            self._decode_mistake_changes(advance),
+            self._decode_later_changes(advance),
             key=itemgetter(0),
         )
         return chain.from_iterable(steps for _, steps in turns)
 
-    def _mistake_steps_by_turn(self, advance: Callable[[int], None]) -> Iterator[Turn]:
+    def _decode_mistake_changes(
+        self, advance: Callable[[int], None]
+    ) -> Iterator[NumberedRowChanges]:
         for runs in group_by_table_map(self._mistake.runs(self.shape.table)):
             decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
             added = [at for at in self.added if self._kept[at] in decoder.added]
-            turns: list[Turn] = []
-            for run, before, after in self._images(runs):
+            turns: list[NumberedRowChanges] = []
+            for run, before, after in self._decode_row_images(runs):
                 if before and after:
-                    turns.append((run.turn, list(map(self._update, before, after))))
+                    turns.append((run.turn, list(map(self._complete_update_images, before, after))))
                     if self._sources and decoder.added:
-                        self._check_sources(turns[-1][1], lost=decoder.has_lost_updates)
+                        self._check_computed_columns(turns[-1][1], lost=decoder.has_lost_updates)
                 else:
-                    self._require((before or after or [[""]])[0], added)
-                    turns.append((run.turn, list(zip_longest(before, after, fillvalue=Image()))))
+                    self._require_full_row_image((before or after or [[""]])[0], added)
+                    turns.append((run.turn, list(zip_longest(before, after, fillvalue=RowImage()))))
             for each in self.parents:
                 each.note(turns)
             yield from turns
             advance(sum(run.size for run in runs))
 
-    def _later_steps_by_turn(self, advance: Callable[[int], None]) -> Iterator[Turn]:
+    def _decode_later_changes(self, advance: Callable[[int], None]) -> Iterator[NumberedRowChanges]:
         for runs in group_by_table_map(self._later.runs(self.shape.table)):
             try:
-                events = list(self._images(runs))
+                events = list(self._decode_row_images(runs))
             except InexactError as error:
                 self._later.unread[self.shape.table] = str(error)
                 events = []
             for run, before, after in events:
-                yield run.turn, list(self._later_steps(run, before, after))
+                yield run.turn, list(self._row_changes_of_later_event(run, before, after))
             advance(sum(run.size for run in runs))
 
-    def _later_steps(self, run: RowEventRun, *sides: list[Image]) -> Iterator[Step]:
+    def _row_changes_of_later_event(
+        self, run: RowEventRun, *sides: list[RowImage]
+    ) -> Iterator[Step]:
         """Yield the row changes of a later event. They are not undone, so only their keys must be
         known.
         """
-        step = UndoStep if run.is_undo else LaterStep
-        for before, after in zip_longest(*sides, fillvalue=Image()):
+        step = UndoRowChange if run.is_undo else LaterRowChange
+        for before, after in zip_longest(*sides, fillvalue=RowImage()):
             known = before or after
             if not all([known[at] for at in self.key] or known):
                 self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
@@ -250,9 +258,9 @@ class LoggedTable:
             else:
                 yield step(before, after)
 
-    def _images(
+    def _decode_row_images(
         self, runs: Sequence[RowEventRun]
-    ) -> Iterator[tuple[RowEventRun, list[Image], list[Image]]]:
+    ) -> Iterator[tuple[RowEventRun, list[RowImage], list[RowImage]]]:
         """Decode groups of row events, and yield the before-images and after-images of each event.
         All groups must have the same table map event.
         """
@@ -270,7 +278,7 @@ class LoggedTable:
                     image[at] = self._filled[at]
             yield run, before, after
 
-    def _update(self, before: Image, after: Image) -> Step:
+    def _complete_update_images(self, before: RowImage, after: RowImage) -> Step:
         if "" in before or "" in after:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
@@ -281,7 +289,7 @@ class LoggedTable:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
 
-    def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
+    def _check_computed_columns(self, updates: Sequence[Step], *, lost: bool) -> None:
         """Refuse the undo if these updates changed a column from which DDL may have computed
         another.
 
@@ -292,7 +300,7 @@ class LoggedTable:
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
                 raise RefusedError(f"{self.shape.table} {doubt}")
 
-    def _check_nulls(self, change: Change) -> None:
+    def _check_restored_nulls(self, change: Change) -> None:
         """Refuse to restore NULL into a column that is now NOT NULL.
 
         A server would silently turn some of these NULLs into a time or a number.
@@ -305,7 +313,7 @@ class LoggedTable:
                     f"{column.name}, which it no longer allows"
                 )
 
-    def _require(self, image: Image, added: Sequence[int]) -> None:
+    def _require_full_row_image(self, image: RowImage, added: Sequence[int]) -> None:
         if "" in image:
             for at, value in enumerate(image):
                 if not value and at not in added:
@@ -318,9 +326,11 @@ class LoggedTable:
         )
 
 
-def _is_clock(column: ExactColumn) -> bool:
+def _is_updated_at_column(column: ExactColumn) -> bool:
     """Tell whether every update sets this column to the time, so that a newer value is no
     conflict.
     """
     is_time = column.type in {"datetime", "timestamp"}
-    return column.updates_itself or (is_time and bool(_CLOCK_NAME.fullmatch(column.name)))
+    return column.updates_itself or (
+        is_time and bool(_UPDATED_AT_NAME_PATTERN.fullmatch(column.name))
+    )

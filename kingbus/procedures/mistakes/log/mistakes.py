@@ -6,20 +6,20 @@ from typing import IO, Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.binlog.table_map import BODY_AT
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
-from kingbus.procedures.mistakes.log.spools import RowEventRun, Spool
-from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.spools import RowEventRun, RowEventSpool
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.course import SchemaHistory
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, is_begin, statement_of
-from kingbus.texts import plain
+from kingbus.texts import escape_and_truncate
 
-_NO_FOREIGN_KEY_CHECKS: Final = 2
-_CASCADES_ARE_LOGGED: Final = 16
+_NO_FOREIGN_KEY_CHECKS_FLAG: Final = 2
+_CASCADES_LOGGED_FLAG: Final = 16
 """The row event flag that says that foreign key cascades are logged as row events. MySQL 9.6 and
 later set it, unless `innodb_native_foreign_keys` is on.
 """
@@ -56,9 +56,9 @@ class Mistake(TransactionReader):
     The methods raise RefusedError and MalformedEventError.
     """
 
-    def __init__(self, file: IO[bytes], timeline: Timeline | None = None) -> None:
+    def __init__(self, file: IO[bytes], timeline: DdlTimeline | None = None) -> None:
         super().__init__()
-        self.timeline = timeline or Timeline()
+        self.timeline = timeline or DdlTimeline()
         self.points = [self.timeline.start]
         """For each transaction to undo, the number of DDL statements that precede it. The list is
         indexed by the transaction's number, counted from 1.
@@ -68,7 +68,7 @@ class Mistake(TransactionReader):
         """The number of each transaction to undo, counted from 1 and keyed by the bytes of its GTID
         event.
         """
-        self.spool = Spool(file, self.timeline)
+        self.spool = RowEventSpool(file, self.timeline)
         self.has_xa = False
         """Whether the transactions to undo contain an XA statement. An XA COMMIT makes row changes
         take effect without logging them itself.
@@ -96,9 +96,9 @@ class Mistake(TransactionReader):
     def _read(self, event: bytes) -> None:
         if len(self.turns) < self._turn:
             self.turns[event] = self._turn
-        type_ = event[EVENT_TYPE_AT]
+        type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
-            self.spool.note_map(event)
+            self.spool.record_table_map(event)
         elif type_ in ROW_EVENTS:
             self._keep(event, ROW_EVENTS[type_])
         elif type_ in QUERIES:
@@ -108,7 +108,7 @@ class Mistake(TransactionReader):
             raise RefusedError(f"{self.gtid} is an incident: the source did not log its changes")
 
     def _keep(self, event: bytes, kind: str) -> None:
-        mapped = self.spool.map_of(event)
+        mapped = self.spool.table_map_of_row_event(event)
         if mapped is None:
             raise MalformedEventError(f"{self.gtid} has rows of a table that it does not describe")
         table = mapped.table
@@ -118,7 +118,9 @@ class Mistake(TransactionReader):
             use.gtids.append(self.gtid)
         use.names[mapped.point] = mapped.logged
         use.kinds.add(kind)
-        if not event[BODY_AT - 2] & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_ARE_LOGGED):
+        if not event[ROW_EVENT_BODY_OFFSET - 2] & (
+            _NO_FOREIGN_KEY_CHECKS_FLAG | _CASCADES_LOGGED_FLAG
+        ):
             use.cascading.add(kind)
         self.spool.add(event, self._turn)
         use.end = self.spool.size
@@ -133,7 +135,8 @@ class Mistake(TransactionReader):
                 else "was logged in statement format"
             )
             raise NoRowsError(
-                f"{self.gtid} {what}, so the log lacks the former values: {plain(text, 120)}",
+                f"{self.gtid} {what}, so the log lacks the former "
+                f"values: {escape_and_truncate(text, 120)}",
                 () if kind == DDL else statement.tables,
             )
         savepoint = statement.savepoint
@@ -141,7 +144,7 @@ class Mistake(TransactionReader):
             self._savepoints[savepoint] = self.spool.size
         elif savepoint is not None and savepoint in self._savepoints:
             size = self._savepoints[savepoint]
-            self.spool.cut_back(size)
+            self.spool.truncate_to(size)
             self.uses = {table: use for table, use in self.uses.items() if use.start < size}
             for use in self.uses.values():
                 use.end = min(use.end, size)

@@ -1,15 +1,17 @@
 """Limits decoding to what the undo of an UPDATE needs: the keys and the changed columns."""
 
-from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import AlteredError
-from kingbus.statements.course import column_histories
+from kingbus.statements.course import trace_column_changes
 from kingbus.statements.statement import UPDATE
 
 
-def skip_uncertain_columns(mistake: Mistake, shape: TableStructure, decoders: Decoders) -> None:
+def skip_uncertain_columns(
+    mistake: Mistake, shape: TableStructure, decoders: RowDecoderCache
+) -> None:
     """Exclude from decoding the columns that later DDL has made uncertain, if the undo of an UPDATE
     does not need them.
 
@@ -33,7 +35,7 @@ def skip_uncertain_columns(mistake: Mistake, shape: TableStructure, decoders: De
         return
     needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
     needed.update(name for key in shape.parents for name in key.columns)
-    for column in column_histories(course.steps):
+    for column in trace_column_changes(course.steps):
         if any(spec.is_generated for _, spec in column.specs):
             # The column may have been computed from the mistake's wrong values.
             needed.add(column.new.lower())

@@ -10,14 +10,16 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import LaterStep, Step, temporary_database
-from kingbus.rows.exact_rows import Image
+from kingbus.procedures.mistakes.log.changes import LaterRowChange, Step, open_temporary_sqlite
+from kingbus.rows.exact_rows import RowImage
 
-_NAME_CHARS_MAX: Final = 4000
-_REMOVE: Final = "DELETE FROM new WHERE rowid = (SELECT rowid FROM new WHERE key = ? LIMIT 1)"
+_REPORTED_VALUE_CHARS_MAX: Final = 4000
+_DELETE_NEW_ROW_SQL: Final = (
+    "DELETE FROM new WHERE rowid = (SELECT rowid FROM new WHERE key = ? LIMIT 1)"
+)
 
 
-class NewRows:
+class InsertedRowTracker:
     """Counts the rows that later transactions have inserted into one table.
 
     Rows are identified by the columns at the indexes `key`, or by all columns if `key` is empty.
@@ -26,7 +28,7 @@ class NewRows:
 
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
         self.count = 0
-        self.first: list[Image] = []
+        self.first: list[RowImage] = []
         """The identifying values of the oldest rows that were inserted since the mistake, which the
         report lists.
         """
@@ -38,28 +40,34 @@ class NewRows:
         """Pass the row changes through unchanged while tracking the rows that later transactions
         insert. Set `count` and `first` when the changes are exhausted.
         """
-        with closing(temporary_database()) as rows:
+        with closing(open_temporary_sqlite()) as rows:
             rows.execute("CREATE TABLE new (key, name)")
             rows.execute("CREATE INDEX k ON new (key)")
             for step in steps:
-                if isinstance(step, LaterStep):
+                if isinstance(step, LaterRowChange):
                     self._take(rows, step)
                 yield step
             (self.count,) = rows.execute("SELECT COUNT(*) FROM new").fetchone()
             names = rows.execute("SELECT name FROM new ORDER BY rowid")
             self.first = [name.split("\t") for (name,) in islice(names, self._limit)]
 
-    def _take(self, rows: sqlite3.Connection, step: LaterStep) -> None:
+    def _take(self, rows: sqlite3.Connection, step: LaterRowChange) -> None:
         texts = list(map(self._key_of, step))
         if texts[0] == texts[1]:
             return
         old, new = (text and hashlib.sha256(text.encode()).digest() for text in texts)
         # A row that an earlier undo inserted does not count as new.
-        is_new = rows.execute(_REMOVE, (old,)).rowcount if old else type(step) is LaterStep
+        is_new = (
+            rows.execute(_DELETE_NEW_ROW_SQL, (old,)).rowcount
+            if old
+            else type(step) is LaterRowChange
+        )
         if new and is_new:
             values = (step.after[at] or "NULL" for at in self._named)
-            name = "\t".join(each if len(each) < _NAME_CHARS_MAX else "'...'" for each in values)
+            name = "\t".join(
+                each if len(each) < _REPORTED_VALUE_CHARS_MAX else "'...'" for each in values
+            )
             rows.execute("INSERT INTO new VALUES (?, ?)", (new, name))
 
-    def _key_of(self, image: Image) -> str:
+    def _key_of(self, image: RowImage) -> str:
         return "\t".join([image[at] for at in self._key] if image and self._key else image)

@@ -10,25 +10,29 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import Step, Turn, temporary_database
-from kingbus.procedures.mistakes.log.key_moves import KeyChanger, KeyMove, key_of
-from kingbus.procedures.mistakes.log.key_weights import Key, KeyWeights
+from kingbus.procedures.mistakes.log.changes import NumberedRowChanges, Step, open_temporary_sqlite
+from kingbus.procedures.mistakes.log.key_moves import (
+    KeyChanger,
+    ParentKeyChange,
+    key_values_of_image,
+)
+from kingbus.procedures.mistakes.log.key_weights import Key, KeyNormalizer
 from kingbus.rows.errors import InexactError
 from kingbus.servers.foreign_keys import ForeignKey
 
-_BATCH_ROWS: Final = 1000
+_KEY_CHANGES_PER_BATCH: Final = 1000
 
 # This SQLite table records when each key of the parent table last changed its owner. Times are
 # counted in transactions to undo. `taken` is when other transactions gave the key to a row, `freed`
 # is when they removed it from the row that `mark` identifies, and `lent` is when the mistake or an
 # undo gave it to a row. `moved` is like `taken`, but for a row that had another key before and may
 # have brought its children along.
-_HISTORY: Final = (
+_CREATE_KEY_HISTORY_SQL: Final = (
     "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
     " lent DEFAULT 0, moved DEFAULT 0) WITHOUT ROWID"
 )
-_FREED: Final = "freed = :turn, mark = :mark"
-_GIVEN: Final = {
+_SET_KEY_FREED_SQL: Final = "freed = :turn, mark = :mark"
+_SET_KEY_ASSIGNED_SQL: Final = {
     KeyChanger.OTHERS: "taken = :turn",
     KeyChanger.MISTAKE: "lent = :turn",
     KeyChanger.UNDO: (
@@ -38,16 +42,16 @@ _GIVEN: Final = {
 }
 # This statement ignores a parent key that was deleted but not reused, because the foreign key check
 # reports a missing parent.
-_NOTE: Final = (
+_RECORD_FORMER_PARENT_SQL: Final = (
     "INSERT OR IGNORE INTO noted SELECT ?1, MAX(taken, freed) >= ?3 FROM history"
     " WHERE weight = ?2 AND (taken OR lent) AND MAX(taken, freed, lent) >= ?3"
 )
-_NOTE_HELD: Final = (
+_RECORD_CURRENT_PARENT_SQL: Final = (
     "INSERT OR IGNORE INTO held SELECT ?1 FROM history WHERE weight = ?2 AND moved >= ?3"
 )
 
 
-class ParentKeys:
+class ParentKeyTracker:
     """Tracks whether the parent keys of one foreign key have passed to other rows.
 
     `places` lists the indexes of the foreign key's columns in the child's row images.
@@ -57,8 +61,8 @@ class ParentKeys:
         self,
         key: ForeignKey,
         places: Sequence[int],
-        moves: Iterator[KeyMove],
-        weights: KeyWeights,
+        moves: Iterator[ParentKeyChange],
+        weights: KeyNormalizer,
         *,
         moves_rows: bool,
     ) -> None:
@@ -90,23 +94,32 @@ class ParentKeys:
         if self._keys is not None:
             self._keys.close()
 
-    def note(self, turns: Sequence[Turn]) -> None:
+    def note(self, turns: Sequence[NumberedRowChanges]) -> None:
         """Record the parent keys that the child rows referred to when the mistake changed them.
         Pass the row changes oldest first.
         """
         dropped = [
-            (key, turn) for turn, steps in turns for key in set(map(self._dropped, steps)) if key
+            (key, turn)
+            for turn, steps in turns
+            for key in set(map(self._released_parent_key, steps))
+            if key
         ]
-        self._note(_NOTE, dropped)
+        self._record_referenced_keys(_RECORD_FORMER_PARENT_SQL, dropped)
         if self._moves_rows:
-            held = ((key_of(new, self._places), turn) for turn, steps in turns for _, new in steps)
-            self._note(_NOTE_HELD, [(key, turn) for key, turn in held if key and all(key)])
+            held = (
+                (key_values_of_image(new, self._places), turn)
+                for turn, steps in turns
+                for _, new in steps
+            )
+            self._record_referenced_keys(
+                _RECORD_CURRENT_PARENT_SQL, [(key, turn) for key, turn in held if key and all(key)]
+            )
 
-    def _note(self, statement: str, keys: Sequence[tuple[Key, int]]) -> None:
-        if keys and self._history().execute("SELECT 1 FROM history LIMIT 1").fetchone():
+    def _record_referenced_keys(self, statement: str, keys: Sequence[tuple[Key, int]]) -> None:
+        if keys and self._open_key_history().execute("SELECT 1 FROM history LIMIT 1").fetchone():
             weights = self._weights.of(key for key, _ in keys)
             rows = [("\t".join(key), weights[key], turn) for key, turn in keys]
-            self.is_in_doubt |= self._history().executemany(statement, rows).rowcount > 0
+            self.is_in_doubt |= self._open_key_history().executemany(statement, rows).rowcount > 0
 
     def has_lost_parent(self, step: Step) -> bool:
         """Tell whether the former parent of a row to restore no longer has its key, and update
@@ -116,38 +129,43 @@ class ParentKeys:
         """
         if not self.is_in_doubt:
             return False
-        held = "\t".join(key_of(step[1], self._places))
-        if self._history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
+        held = "\t".join(key_values_of_image(step[1], self._places))
+        if self._open_key_history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
             # A cascade has changed keys in the child table, so the row that now has this key may
             # belong to another parent.
             return True
-        query, key = "SELECT is_lost FROM noted WHERE key = ?", "\t".join(self._dropped(step))
-        found = self._history().execute(query, (key,)).fetchone()
+        query, key = (
+            "SELECT is_lost FROM noted WHERE key = ?",
+            "\t".join(self._released_parent_key(step)),
+        )
+        found = self._open_key_history().execute(query, (key,)).fetchone()
         self.needs_parents_undone |= found is not None and not found[0]
         return bool(found and found[0])
 
-    def _dropped(self, step: Step) -> Key:
+    def _released_parent_key(self, step: Step) -> Key:
         """Return the parent key that a child row stops referring to in this row change, or an empty
         tuple if the reference stays the same.
         """
         before, after = step
-        key = key_of(before, self._places)
-        return key if all(key) and key != key_of(after, self._places) else ()
+        key = key_values_of_image(before, self._places)
+        return key if all(key) and key != key_values_of_image(after, self._places) else ()
 
-    def _history(self) -> sqlite3.Connection:
+    def _open_key_history(self) -> sqlite3.Connection:
         if self._keys is None:
-            self._keys = temporary_database()
-            self._keys.execute(_HISTORY)
+            self._keys = open_temporary_sqlite()
+            self._keys.execute(_CREATE_KEY_HISTORY_SQL)
             self._keys.execute("CREATE TABLE noted (key PRIMARY KEY, is_lost) WITHOUT ROWID")
             self._keys.execute("CREATE TABLE held (key PRIMARY KEY) WITHOUT ROWID")
             try:
-                while moves := list(islice(self._moves, _BATCH_ROWS)):
-                    self._follow(self._keys, moves)
+                while moves := list(islice(self._moves, _KEY_CHANGES_PER_BATCH)):
+                    self._apply_parent_key_changes(self._keys, moves)
             except InexactError as error:
                 self.unread = str(error)
         return self._keys
 
-    def _follow(self, keys: sqlite3.Connection, moves: Sequence[KeyMove]) -> None:
+    def _apply_parent_key_changes(
+        self, keys: sqlite3.Connection, moves: Sequence[ParentKeyChange]
+    ) -> None:
         weights = self._weights.of(key for each in moves for key in (each.old, each.new) if key)
         keys.executemany("INSERT OR IGNORE INTO history (weight) VALUES (?)", zip(weights.values()))
 
@@ -161,8 +179,13 @@ class ParentKeys:
             # A row that regains its key is recognized by the key that it had in between, or by its
             # values.
             if old and each.mover is KeyChanger.OTHERS:
-                change(_FREED, weight=old, turn=each.turn, mark=new or each.digest)
+                change(_SET_KEY_FREED_SQL, weight=old, turn=each.turn, mark=new or each.digest)
             if old and new and each.mover is KeyChanger.OTHERS:
                 change("moved = :turn", weight=new, turn=each.turn)
             if new:
-                change(_GIVEN[each.mover], weight=new, turn=each.turn, mark=old or each.digest)
+                change(
+                    _SET_KEY_ASSIGNED_SQL[each.mover],
+                    weight=new,
+                    turn=each.turn,
+                    mark=old or each.digest,
+                )

@@ -5,16 +5,16 @@ from struct import Struct
 from typing import IO, Final, NamedTuple
 
 from kingbus.binlog.events import table_id
-from kingbus.binlog.table_map import BODY_AT
-from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.procedures.mistakes.log.transactions import logged_table
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
+from kingbus.procedures.mistakes.log.timeline import DdlTimeline
+from kingbus.procedures.mistakes.log.transactions import table_name_of_table_map
 from kingbus.statements.statement import Table
 
-_HEAD: Final = Struct("III")
+_STORED_EVENT_HEADER: Final = Struct("III")
 """The header that precedes each row event in the temporary file. It holds the number of
 transactions to undo so far, the number of the event's table map, and the event's size.
 """
-_RUN_BYTES: Final = 16 << 10
+_EVENT_GROUP_BYTES: Final = 16 << 10
 
 
 class RowEventRun(NamedTuple):
@@ -34,7 +34,7 @@ class RowEventRun(NamedTuple):
     @property
     def size(self) -> int:
         """The number of bytes that these events take in the spool file."""
-        return _HEAD.size * len(self.events) + sum(map(len, self.events))
+        return _STORED_EVENT_HEADER.size * len(self.events) + sum(map(len, self.events))
 
 
 class SpooledTableMap(NamedTuple):
@@ -61,19 +61,19 @@ def group_by_table_map(runs: Iterable[RowEventRun]) -> Iterator[list[RowEventRun
         if group and (size > room or run.table_map is not group[0].table_map):
             yield group
             group = []
-        room = (room if group else _RUN_BYTES) - size
+        room = (room if group else _EVENT_GROUP_BYTES) - size
         group.append(run)
     if group:
         yield group
 
 
-class Spool:
+class RowEventSpool:
     """Stores row events in a file, and reads them back by table.
 
     All events must be added before any is read. Tables are identified by their current names.
     """
 
-    def __init__(self, file: IO[bytes], timeline: Timeline) -> None:
+    def __init__(self, file: IO[bytes], timeline: DdlTimeline) -> None:
         self.size = 0
         self._file = file
         self._timeline = timeline
@@ -88,25 +88,27 @@ class Spool:
         if point != self._point:
             self._point, self._numbers = point, {}
 
-    def note_map(self, event: bytes) -> None:
-        number = self._numbers.setdefault(event[BODY_AT:], len(self._maps))
+    def record_table_map(self, event: bytes) -> None:
+        number = self._numbers.setdefault(event[ROW_EVENT_BODY_OFFSET:], len(self._maps))
         if number == len(self._maps):
-            logged = logged_table(event)
+            logged = table_name_of_table_map(event)
             table = self._timeline.present(logged, self._point)
             self._maps.append(
                 SpooledTableMap(table or logged, logged, bool(table), self._point, event)
             )
         self._mapped[table_id(event)] = number
 
-    def map_of(self, event: bytes) -> SpooledTableMap | None:
+    def table_map_of_row_event(self, event: bytes) -> SpooledTableMap | None:
         number = self._mapped.get(table_id(event))
         return None if number is None else self._maps[number]
 
     def add(self, event: bytes, turn: int) -> None:
-        self.size += self._file.write(_HEAD.pack(turn, self._mapped[table_id(event)], len(event)))
+        self.size += self._file.write(
+            _STORED_EVENT_HEADER.pack(turn, self._mapped[table_id(event)], len(event))
+        )
         self.size += self._file.write(event)
 
-    def cut_back(self, size: int) -> None:
+    def truncate_to(self, size: int) -> None:
         self.size = self._file.seek(size)
 
     def runs(self, table: Table, start: int, end: int) -> Iterator[RowEventRun]:
@@ -115,15 +117,17 @@ class Spool:
         maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:
             self._file.seek(start)
-            turn, number, size = _HEAD.unpack(self._file.read(_HEAD.size))
-            start += _HEAD.size + size
+            turn, number, size = _STORED_EVENT_HEADER.unpack(
+                self._file.read(_STORED_EVENT_HEADER.size)
+            )
+            start += _STORED_EVENT_HEADER.size + size
             if (mapped := maps.get(number)) is None:
                 continue
             event = self._file.read(size)
             if size > room or turn != run.turn or mapped.event is not run.table_map:
                 if run.events:
                     yield run
-                run, room = RowEventRun(turn, mapped.event, [], mapped.point), _RUN_BYTES
+                run, room = RowEventRun(turn, mapped.event, [], mapped.point), _EVENT_GROUP_BYTES
             run.events.append(event)
             room -= size
         if run.events:

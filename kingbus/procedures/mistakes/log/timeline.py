@@ -5,14 +5,14 @@ through renames and alterations to the present.
 from bisect import bisect_left
 from collections.abc import Iterable
 
-from kingbus.procedures.mistakes.log.found import Found, is_after
+from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.statements.course import SchemaHistory
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table
 
 
-class Timeline:
+class DdlTimeline:
     """The DDL statements around a mistake, in log order.
 
     A point is a position between two statements, numbered as in the `TableHistory` in `tables`. In
@@ -43,11 +43,13 @@ class Timeline:
             self.tables.add(ddl.statement, ddl.gtid)
             self.ddl_points[ddl.gtid_event] = self.tables.now
 
-    def point_of(self, found: Found, since: int = 0) -> int:
+    def ddl_position_of(self, found: FoundTransaction, since: int = 0) -> int:
         """Return the number of DDL statements that precede a transaction, but at least `since`. The
         transaction itself must not be DDL.
         """
-        return bisect_left(self.ddl, x=True, lo=since, key=lambda ddl: is_after(ddl.found, found))
+        return bisect_left(
+            self.ddl, x=True, lo=since, key=lambda ddl: is_logged_after(ddl.found, found)
+        )
 
     def course(self, logged: Table, point: int) -> SchemaHistory:
         """Return the schema history of the table that was named `logged` after the first `point`
@@ -61,7 +63,7 @@ class Timeline:
         """Return the name that an existing table had after the first `point` DDL statements, or
         None if the table did not exist then.
         """
-        return self._name_at_point(table, self.tables.now, point)
+        return self._table_name_at_position(table, self.tables.now, point)
 
     def present(self, logged: Table, point: int) -> Table | None:
         """Return the current name of the table that was named `logged` after the first `point` DDL
@@ -69,11 +71,11 @@ class Timeline:
 
         Return None for a dropped table, and for the shadow table of an online schema change.
         """
-        table = self._name_at_point(logged, point, self.tables.now)
+        table = self._table_name_at_position(logged, point, self.tables.now)
         former = table and self.former(table, point)
         return table if former and former.meets(logged) else None
 
-    def _name_at_point(self, table: Table, at: int, point: int) -> Table | None:
+    def _table_name_at_position(self, table: Table, at: int, point: int) -> Table | None:
         name = self.tables.name_at(table, at, point)
         if name is None and self.tables.name_at(table, at, at) is None:
             # The table was created by a statement that is not in the log.

@@ -2,16 +2,16 @@
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.binlog.table_map import table_names
-from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.binlog.table_map import read_schema_and_table
+from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.statement import QUERIES, Statement, Table, is_begin, statement_of
 
 
-def logged_table(table_map: bytes) -> Table:
+def table_name_of_table_map(table_map: bytes) -> Table:
     """Return the name that a table map gives its table."""
-    return Table(*(each.decode(errors="replace") for each in table_names(table_map)[:2]))
+    return Table(*(each.decode(errors="replace") for each in read_schema_and_table(table_map)[:2]))
 
 
 class TransactionReader:
@@ -25,7 +25,7 @@ class TransactionReader:
     def __init__(self) -> None:
         self.gtid = ""
         """The GTID of the transaction that is being read."""
-        self._cutter = EventCutter(self._read)
+        self._cutter = EventSplitter(self._read)
         self._maps: dict[int, bytes] = {}
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
@@ -45,11 +45,11 @@ class TransactionReader:
         self._cutter.end()
 
     def _read(self, event: bytes) -> None:
-        type_ = event[EVENT_TYPE_AT]
+        type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
             self._maps[table_id(event)] = event
         elif type_ in ROW_EVENTS and (table_map := self._maps.get(table_id(event))):
-            self._read_rows(logged_table(table_map), table_map, event)
+            self._read_rows(table_name_of_table_map(table_map), table_map, event)
         elif type_ in QUERIES and not is_begin(event):
             self._read_statement(statement_of(event))
 

@@ -14,7 +14,7 @@ from kingbus.source.choice.flavors.mysql import MySQLSets
 from kingbus.source.choice.flavors.server_sets import ServerSets
 
 
-def sets_of(info: SourceInfo) -> ServerSets:
+def server_gtid_sets(info: SourceInfo) -> ServerSets:
     """Return the server's GTID sets, wrapped in the class that implements its flavor's
     arithmetic.
     """

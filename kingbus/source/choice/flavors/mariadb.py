@@ -6,14 +6,26 @@ Numbers in between may belong to other servers, so plain set arithmetic would mi
 from dataclasses import replace
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, is_key, key_of, split_key
-from kingbus.binlog.mariadb_order import server_ends
+from kingbus.binlog.mariadb_gtid import (
+    Position,
+    is_mariadb_key,
+    make_domain_server_key,
+    split_domain_server_key,
+)
+from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import SourceInfo, is_present
-from kingbus.source.choice.flavors.server_sets import ENDS_MAX, Gtid, ServerSets, own_of
+from kingbus.servers.server_info import SourceInfo, is_current_source
+from kingbus.source.choice.flavors.server_sets import (
+    COMPARED_TRANSACTIONS_MAX,
+    Gtid,
+    ServerSets,
+    filter_gtids_of_server,
+)
 
 
-def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | None) -> SourceInfo:
+def include_unlogged_applied_gtids(
+    info: SourceInfo, executed: GtidSet, source: ReceiverSession | None
+) -> SourceInfo:
     """Return `info` with the transactions that a MariaDB server has applied but not logged counted
     as executed and purged, as MySQL does.
 
@@ -21,13 +33,13 @@ def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | 
     serve a replica that is exactly at its gtid_slave_pos. Only the relay's domains count, since
     other domains may have been deleted.
     """
-    is_source = is_present(info, source)
-    is_reset = is_source and not info.gtid_executed and bool(own_of(info, executed))
+    is_source = is_current_source(info, source)
+    is_reset = is_source and not info.gtid_executed and bool(filter_gtids_of_server(info, executed))
     if info.is_galera or is_reset:
         return info
     domains, found = Position.of(executed).last, GtidSet()
     for domain, (server, last) in info.applied.last.items():
-        gtid = key_of(domain, server), "", last
+        gtid = make_domain_server_key(domain, server), "", last
         is_relayed = executed.contains_gtid(*gtid) if is_source else domain in domains
         if is_relayed and not info.gtid_executed.contains_gtid(*gtid):
             found.add(gtid[0], "", 1, last)
@@ -40,18 +52,18 @@ def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | 
     )
 
 
-def position_at(info: SourceInfo) -> Position:
+def binlog_gtid_position(info: SourceInfo) -> Position:
     """Return the last GTID of each domain in a MariaDB server's binary log."""
     return info.position if info.position.last else Position.of(info.gtid_executed)
 
 
-def _keys_of(gtids: GtidSet) -> set[bytes]:
+def _domain_and_server_keys(gtids: GtidSet) -> set[bytes]:
     """Return the (domain, server id) keys that occur in a GTID set."""
-    return {key for key, *_ in gtids.runs() if is_key(key)}
+    return {key for key, *_ in gtids.runs() if is_mariadb_key(key)}
 
 
-def _domain_of(key: bytes) -> int:
-    return split_key(key)[0]
+def _gtid_domain_of_key(key: bytes) -> int:
+    return split_domain_server_key(key)[0]
 
 
 class MariaDBSets(ServerSets):
@@ -77,11 +89,11 @@ class MariaDBSets(ServerSets):
         behind = {
             domain
             for domain, (server, sequence) in had.items()
-            if not has.contains_gtid(key_of(domain, server), "", sequence)
+            if not has.contains_gtid(make_domain_server_key(domain, server), "", sequence)
             and (domain in shared or not shared)
         }
         left = executed.subtract(has)
-        return left.only({key for key in left.uuids() if split_key(key)[0] in behind})
+        return left.only({key for key in left.uuids() if split_domain_server_key(key)[0] in behind})
 
     def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
         """Return the transactions that a new source lacks although MariaDB's own position check
@@ -93,7 +105,9 @@ class MariaDBSets(ServerSets):
         info = self.info
         found = GtidSet() if info.is_galera else self._skipped_gtids(executed.subtract(purged))
         unknown = domains - {*Position.of(info.gtid_executed).last, *info.applied.last}
-        keys = {key for key in _keys_of(executed) if _domain_of(key) in unknown}
+        keys = {
+            key for key in _domain_and_server_keys(executed) if _gtid_domain_of_key(key) in unknown
+        }
         return found.union(executed.only(keys))
 
     def _skipped_gtids(self, executed: GtidSet) -> GtidSet:
@@ -105,13 +119,21 @@ class MariaDBSets(ServerSets):
         that both wrote at the same time.
         """
         has, purged, found = self.info.gtid_executed, Position.of(self.info.gtid_purged), GtidSet()
-        listed, domains, keys = has.uuids(), Position.of(has).last, _keys_of(executed)
+        listed, domains, keys = (
+            has.uuids(),
+            Position.of(has).last,
+            _domain_and_server_keys(executed),
+        )
         for key in keys:
             left = executed.only({key}).subtract(has)
-            if _domain_of(key) not in domains or not left:
+            if _gtid_domain_of_key(key) not in domains or not left:
                 continue
             if key not in listed:
-                siblings = {other for other in keys - {key} if _domain_of(other) == _domain_of(key)}
+                siblings = {
+                    other
+                    for other in keys - {key}
+                    if _gtid_domain_of_key(other) == _gtid_domain_of_key(key)
+                }
                 others = GtidSet()
                 for _, _, first, last in executed.only(siblings).runs():
                     if last > purged.end_of(key):
@@ -132,14 +154,14 @@ class MariaDBSets(ServerSets):
             return False
         return self._skipped_gtids(executed).contains(lacks)
 
-    def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
+    def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         """Return the server's transactions that the relay lacks, if they share a domain with
         `lacks`.
 
         They would never reach the relay, because the server sends only what follows the relay's
         position in its own binary log.
         """
-        more = self.never_received(executed)
+        more = self.find_gtids_missing_at_relay(executed)
         shared = Position.of(more).last.keys() & Position.of(lacks).last.keys()
         return more if shared else GtidSet()
 
@@ -149,14 +171,18 @@ class MariaDBSets(ServerSets):
         This happens if the server became the source without having received all of a domain, and
         has written in that domain since.
         """
-        has, now, found = self.info.gtid_executed, position_at(self.info), GtidSet()
+        has, now, found = self.info.gtid_executed, binlog_gtid_position(self.info), GtidSet()
         if self.info.replication == "running":
             return found
         for domain, (server, last) in (position or Position.of(executed)).last.items():
-            key = key_of(domain, server)
+            key = make_domain_server_key(domain, server)
             if now.end_of(key) < last or has.contains_gtid(key, "", last):
                 continue
-            writers = {writer for writer in _keys_of(executed) if _domain_of(writer) == domain}
+            writers = {
+                writer
+                for writer in _domain_and_server_keys(executed)
+                if _gtid_domain_of_key(writer) == domain
+            }
             had = executed.only(writers)
             common = Position.of(had.intersect(has)).end_of(key)
             for writer, _, first, end in had.subtract(has).runs():
@@ -168,7 +194,7 @@ class MariaDBSets(ServerSets):
             found.add(key, "", last, last)
         return found
 
-    def never_received(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
         """Return the server's transactions that the relay lacks. Only numbers above the relay's
         last number from the same server id count.
         """
@@ -181,7 +207,7 @@ class MariaDBSets(ServerSets):
                 found.add(key, tag, first, last)
         return found
 
-    def purged_gap(
+    def find_purged_missing_gtids(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
         """Return the transactions that the server has purged and the relay lacks.
@@ -192,44 +218,44 @@ class MariaDBSets(ServerSets):
         writes in the domain. In any other case the source itself refuses the dump.
         """
         highest = Position.of(executed if needed is None else needed)
-        ends, missing = server_ends(executed), GtidSet()
+        ends, missing = last_sequence_by_server(executed), GtidSet()
         for key, tag, _, last in self.info.gtid_purged.runs():
             is_past = before_start is not None and before_start.contains_gtid(key, tag, last)
-            domain, server = split_key(key)
+            domain, server = split_domain_server_key(key)
             is_writer = self.info.position.last.get(domain, (None, 0))[0] == server
             is_next = is_writer and 0 < ends.get(key, 0) < last
             if not is_past and (last > highest.end_of(key) or is_next):
                 missing.add(key, tag, 1, last)
         return missing.subtract(executed)
 
-    def gap_behind(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_after_divergence(self, executed: GtidSet) -> GtidSet:
         had, now = Position.of(executed), Position.of(self.info.gtid_executed)
         found = GtidSet()
         if now.covers(had):
-            for domain, (server, last) in now.beyond(had).last.items():
-                key = key_of(domain, server)
+            for domain, (server, last) in now.domains_ahead_of(had).last.items():
+                key = make_domain_server_key(domain, server)
                 found.add(key, "", had.end_of(key) + 1, last)
         return found
 
-    def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
+    def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
         earlier, found = MariaDBSets(replace(self.info, gtid_executed=before)), GtidSet()
-        for key, tag, first, last in earlier.never_received(executed).runs():
+        for key, tag, first, last in earlier.find_gtids_missing_at_relay(executed).runs():
             if suspects.contains_gtid(key, tag, last):
                 found.add(key, tag, first, last)
         return found
 
-    def has_in_files(self, gtid: Gtid) -> bool:
+    def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info, (key, _, number) = self.info, gtid
         purged_end = Position.of(info.gtid_purged).end_of(key)
         # If a domain's sequence numbers have decreased, the transactions of the server id that
         # wrote last are the newer ones.
-        domain, server = split_key(key)
-        last_server, last = position_at(info).last.get(domain, (None, 0))
+        domain, server = split_domain_server_key(key)
+        last_server, last = binlog_gtid_position(info).last.get(domain, (None, 0))
         is_kept = number > purged_end or (server == last_server and last < purged_end)
         is_there = is_kept and info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
-    def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
         """Return, for each GTID domain, the first transaction in the relay that this server wrote.
 
         The server may have written earlier, errant transactions that the relay never got, because
@@ -237,15 +263,25 @@ class MariaDBSets(ServerSets):
         """
         if self.info.is_galera:
             return []
-        firsts = {key: first for key, _, first, _ in own_of(self.info, executed).runs()}
-        return [(key, "", first) for key, first in list(firsts.items())[:ENDS_MAX] if first > 1]
+        firsts = {
+            key: first for key, _, first, _ in filter_gtids_of_server(self.info, executed).runs()
+        }
+        return [
+            (key, "", first)
+            for key, first in list(firsts.items())[:COMPARED_TRANSACTIONS_MAX]
+            if first > 1
+        ]
 
     def _written(self, executed: GtidSet) -> GtidSet:
         # Ignore GTID domains that the source no longer has, because deleting a domain loses no
         # data.
         domains, server_id = Position.of(self.info.gtid_executed).last, self.info.server_id
-        keys = {key for key in _keys_of(executed) if split_key(key)[1] == server_id}
-        return executed.only({key for key in keys if _domain_of(key) in domains})
+        keys = {
+            key
+            for key in _domain_and_server_keys(executed)
+            if split_domain_server_key(key)[1] == server_id
+        }
+        return executed.only({key for key in keys if _gtid_domain_of_key(key) in domains})
 
     @property
     def replica_uuid(self) -> str:

@@ -5,9 +5,9 @@ arithmetic answers most questions.
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import is_present
-from kingbus.source.choice.flavors.server_sets import Gtid, ServerSets, own_of
-from kingbus.state.choice import written_by
+from kingbus.servers.server_info import is_current_source
+from kingbus.source.choice.flavors.server_sets import Gtid, ServerSets, filter_gtids_of_server
+from kingbus.state.choice import select_gtids_written_by
 
 
 class MySQLSets(ServerSets):
@@ -37,8 +37,8 @@ class MySQLSets(ServerSets):
         info = self.info
         is_member = info.group is not None and bool(info.group.role)
         may_wait = info.has_semi_sync and not info.read_only
-        own = own_of(info, info.gtid_owned) if may_wait else GtidSet()
-        return info.gtid_owned if is_present(info, source) or is_member else own
+        own = filter_gtids_of_server(info, info.gtid_owned) if may_wait else GtidSet()
+        return info.gtid_owned if is_current_source(info, source) or is_member else own
 
     def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
         return GtidSet()
@@ -52,28 +52,28 @@ class MySQLSets(ServerSets):
     ) -> bool:
         return False
 
-    def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
+    def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         return GtidSet()
 
     def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
         return GtidSet()
 
-    def never_received(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
         return self.info.gtid_executed.subtract(executed)
 
-    def purged_gap(
+    def find_purged_missing_gtids(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
         return self.info.gtid_purged.subtract(executed)
 
-    def gap_behind(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_after_divergence(self, executed: GtidSet) -> GtidSet:
         is_past = self.info.gtid_executed.contains(executed)
-        return self.never_received(executed) if is_past else GtidSet()
+        return self.find_gtids_missing_at_relay(executed) if is_past else GtidSet()
 
-    def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
+    def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
         return before.intersect(suspects)
 
-    def has_in_files(self, gtid: Gtid) -> bool:
+    def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info = self.info
         # A transaction that is still committing is certain to be in the binary log only while it
         # waits for semi-sync.
@@ -81,11 +81,11 @@ class MySQLSets(ServerSets):
         is_there = waits or info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
-    def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
         return []
 
     def _written(self, executed: GtidSet) -> GtidSet:
-        return written_by(self.info.server_uuid, executed)
+        return select_gtids_written_by(self.info.server_uuid, executed)
 
     @property
     def replica_uuid(self) -> str:

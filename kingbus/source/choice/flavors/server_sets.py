@@ -12,21 +12,23 @@ from typing import ClassVar, Final, TypeAlias
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import SourceInfo, is_present
-from kingbus.state.choice import written_by
+from kingbus.servers.server_info import SourceInfo, is_current_source
+from kingbus.state.choice import select_gtids_written_by
 
 Gtid: TypeAlias = tuple[bytes, str, int]
 
-ENDS_MAX: Final = 12
+COMPARED_TRANSACTIONS_MAX: Final = 12
 """The most transactions to compare. Each needs a separate dump, for which a server reads a file."""
 
 
-def own_of(info: SourceInfo, gtids: GtidSet) -> GtidSet:
+def filter_gtids_of_server(info: SourceInfo, gtids: GtidSet) -> GtidSet:
     """Return the transactions in `gtids` that carry this server's own identity or the name of its
     replication group.
     """
-    found = written_by(info.server_uuid, gtids)
-    return found.union(written_by(info.group_name, gtids)) if info.group_name else found
+    found = select_gtids_written_by(info.server_uuid, gtids)
+    return (
+        found.union(select_gtids_written_by(info.group_name, gtids)) if info.group_name else found
+    )
 
 
 class ServerSets(ABC):
@@ -74,12 +76,12 @@ class ServerSets(ABC):
         """
 
     @abstractmethod
-    def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
+    def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         """Return the server's transactions that it could no longer send to the relay once it had
         applied the transactions in `lacks`.
         """
 
-    def lost_by(
+    def find_irrecoverable_gtids(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
         """Return the transactions that the server lacks and can never get.
@@ -94,7 +96,7 @@ class ServerSets(ABC):
         if not info.gtid_executed or info.is_galera:
             return GtidSet()
         lost = self._passed(executed, position)
-        if is_present(info, source):
+        if is_current_source(info, source):
             own = self._written(executed).subtract(info.gtid_executed)
             lost = lost.union(own.subtract(info.gtid_owned))
         return lost
@@ -108,18 +110,20 @@ class ServerSets(ABC):
     # -- what only the server has -------------------------------------------------------------
 
     @abstractmethod
-    def never_received(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server has and the relay lacks."""
 
-    def has_written(self, executed: GtidSet) -> GtidSet:
+    def find_own_unrelayed_gtids(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server has written itself, or is committing, and that
         the relay lacks.
         """
         waiting = self.info.gtid_owned.subtract(executed)
-        return own_of(self.info, self.never_received(executed).union(waiting))
+        return filter_gtids_of_server(
+            self.info, self.find_gtids_missing_at_relay(executed).union(waiting)
+        )
 
     @abstractmethod
-    def purged_gap(
+    def find_purged_missing_gtids(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
         """Return the transactions that the server has purged and the relay lacks.
@@ -129,7 +133,7 @@ class ServerSets(ABC):
         """
 
     @abstractmethod
-    def gap_behind(self, executed: GtidSet) -> GtidSet:
+    def find_gtids_after_divergence(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that a diverged source has written after everything that the
         relay ever sent out.
 
@@ -139,7 +143,7 @@ class ServerSets(ABC):
         """
 
     @abstractmethod
-    def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
+    def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
         """Return the errant transactions: those of `suspects` that are in `before`, the server's
         GTIDs preceding the relay's last transaction.
         """
@@ -147,18 +151,18 @@ class ServerSets(ABC):
     # -- which transactions to compare --------------------------------------------------------
 
     @abstractmethod
-    def has_in_files(self, gtid: Gtid) -> bool:
+    def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         """Whether the server has a transaction with this GTID and has not purged it."""
 
-    def own_ends(self, executed: GtidSet) -> list[Gtid]:
+    def list_last_own_gtids(self, executed: GtidSet) -> list[Gtid]:
         """Return the last transaction in `executed` that the server wrote itself, for each tag or
         domain.
         """
         ends = {(uuid, tag): last for uuid, tag, _, last in self._written(executed).runs()}
-        return [(uuid, tag, last) for (uuid, tag), last in ends.items()][:ENDS_MAX]
+        return [(uuid, tag, last) for (uuid, tag), last in ends.items()][:COMPARED_TRANSACTIONS_MAX]
 
     @abstractmethod
-    def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
         """Return the server's transactions in the relay's log whose numbers may hide earlier,
         errant transactions.
         """

@@ -9,7 +9,7 @@ import trio
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.security.certificate_files import read_authorities, read_pair
+from kingbus.security.certificate_files import read_authorities, read_certificate_and_key
 from kingbus.security.secrets import Secret
 from tests.support.admin.https_server import get, serving
 from tests.support.issued import (
@@ -48,7 +48,7 @@ async def test_an_untrusted_node_certificate_gives_an_error_with_the_cause(
     message: str,
 ) -> None:
     """One sentence with the cause."""
-    context = read_pair(*issue(tmp_path, **issued)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path, **issued)).server_context()
     if spoil is not None:
         spoil(context)
     assert message in await told(context, TRUSTING)
@@ -58,7 +58,7 @@ async def test_a_missing_or_refused_client_certificate_gives_an_error_with_the_c
     tmp_path: Path,
 ) -> None:
     """Without one, and with one of another authority."""
-    context = read_pair(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).server_context()
     read_authorities(authority_file(tmp_path)).load_into(context)
     context.verify_mode = ssl.CERT_REQUIRED
     assert "it requires a client certificate" in await told(context, TRUSTING)
@@ -89,8 +89,10 @@ async def told(context: ssl.SSLContext, tls: ClientTls) -> str:
 async def test_intermediate_ca_is_trusted_without_its_root_certificate(tmp_path: Path) -> None:
     """At both ends; what its root has signed otherwise is not trusted."""
     file = tmp_path / "intermediate.pem"
-    file.write_text(ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.followed_by(AUTHORITY).successor))
-    context = read_pair(*issue(tmp_path)).server_context()
+    file.write_text(
+        ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.concatenate_layout(AUTHORITY).successor)
+    )
+    context = read_certificate_and_key(*issue(tmp_path)).server_context()
     read_authorities(file).load_into(context)
     context.verify_mode = ssl.CERT_REQUIRED
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.choice.candidates import unnamed, with_advice
+from kingbus.source.choice.candidates import add_command_hint, unnamed
 from kingbus.source.choice.fitness import Judgement
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
@@ -54,9 +54,9 @@ async def test_candidates_include_stored_addresses_and_the_replicas_of_all_membe
 
 
 def test_hint_for_an_unchecked_replica_is_a_shell_quoted_command() -> None:
-    hint = with_advice(unnamed("[::1]:3306"), "orders").hint
+    hint = add_command_hint(unnamed("[::1]:3306"), "orders").hint
     assert hint.endswith("candidates --to '[::1]:3306' --send-password --channel orders")
-    assert "kingbus" not in with_advice(unnamed("a..b:3306"), "").hint
+    assert "kingbus" not in add_command_hint(unnamed("a..b:3306"), "").hint
 
 
 async def test_listing_failover_candidates_requires_a_gtid_source(pair: Pair) -> None:

@@ -12,8 +12,8 @@ from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.servers.wire.driver_errors import error_of
-from kingbus.source.choice.flavors import sets_of
+from kingbus.servers.wire.driver_errors import translate_pymysql_error
+from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.history import Difference, differing
 from kingbus.state.divergence import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
@@ -146,7 +146,9 @@ async def test_failover_does_not_treat_too_many_connections_as_a_dead_old_source
     pair: Pair,
 ) -> None:
     def busy() -> None:
-        raise error_of(FIRST, pymysql.err.OperationalError(1040, "Too many connections"))
+        raise translate_pymysql_error(
+            FIRST, pymysql.err.OperationalError(1040, "Too many connections")
+        )
 
     browser = await started(pair)
     estate(pair)
@@ -560,7 +562,7 @@ def test_sequence_numbers_used_by_another_server_do_not_count_as_missing(
 ) -> None:
     """MariaDB tells the last number of each server; MySQL's sets are exact."""
     info = replace(pair.n1.receiver.info, version=version, gtid_executed=GtidSet.parse(source))
-    assert str(sets_of(info).never_received(GtidSet.parse(relay))) == missing
+    assert str(server_gtid_sets(info).find_gtids_missing_at_relay(GtidSet.parse(relay))) == missing
 
 
 async def test_the_command_line_of_a_restarted_node_does_not_undo_a_failover(pair: Pair) -> None:

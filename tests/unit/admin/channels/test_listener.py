@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, new_user
 from kingbus.admin.api.errors import ConflictError, UnavailableError
-from kingbus.admin.channels.listener import OWN_USERS_MAX, ListenerControl
+from kingbus.admin.channels.listener import LISTENER_USERS_MAX, ListenerControl
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ServerConfig, User
@@ -155,8 +155,8 @@ async def test_changing_the_listener_user_locks_out_no_client(rig: Rig) -> None:
     assert rig.server.users[0].require.kind == "ANY"
 
     earlier = rig.state.servers[ME].users
-    earlier.extend([User(name=f"u{number}") for number in range(OWN_USERS_MAX - 1)])
-    with pytest.raises(ConflictError, match=f"{OWN_USERS_MAX + 1} other users"):
+    earlier.extend([User(name=f"u{number}") for number in range(LISTENER_USERS_MAX - 1)])
+    with pytest.raises(ConflictError, match=f"{LISTENER_USERS_MAX + 1} other users"):
         await rig.control.start(HERE, "new", "hunter5")
 
 

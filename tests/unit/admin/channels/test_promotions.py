@@ -6,7 +6,7 @@ import httpx
 import pytest
 import trio
 
-from kingbus.admin.http.server import metrics_app
+from kingbus.admin.http.server import create_metrics_app
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.monitor.monitor import SessionState
@@ -267,7 +267,7 @@ async def test_primary_health_check_passes_only_for_the_current_writable_source(
 
 async def test_primary_health_check_needs_no_token_and_works_on_the_metrics_port(pair):
     admin = Browser(pair.n2, TOKENS)._app
-    for app in (admin, metrics_app(None, admin)):
+    for app in (admin, create_metrics_app(None, admin)):
         transport = httpx.ASGITransport(app=app)
         async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
             for method in ("GET", "HEAD", "OPTIONS"):

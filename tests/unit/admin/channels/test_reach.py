@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from kingbus.admin.failover.probe import after_timeout
+from kingbus.admin.failover.probe import classify_login_timeout
 from kingbus.admin.failover.reach import reach_of
 from kingbus.servers.wire.driver import LoginProgress
 
@@ -53,7 +53,9 @@ def test_login_timeout_marks_source_frozen_only_if_a_spare_connection_also_faile
     progress = LoginProgress()
     progress.is_connected, progress.is_greeted = True, is_greeted
     found = [
-        after_timeout(progress, may_wait=True, has_failed_spare=failed, has_silent_dump=False)
+        classify_login_timeout(
+            progress, may_wait=True, has_failed_spare=failed, has_silent_dump=False
+        )
         for failed in (True, False)
     ]
     assert found == ["frozen", otherwise]

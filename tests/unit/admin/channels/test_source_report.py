@@ -7,12 +7,12 @@ from typing import Any
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.channels.source_report import SourceReporter, ask_leader
+from kingbus.admin.channels.source_report import SourceReporter, request_source_report
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.replicas.dump.source_reports import SourceReport
 from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import SourceInfo, unanswered
+from kingbus.servers.server_info import SourceInfo, placeholder_source_info
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import gtids
 
@@ -37,19 +37,19 @@ class Leader:
             clock=float,
         )
 
-    async def ask_info(self, config: SourceConfig, _password: str) -> SourceInfo:
+    async def query_server_info(self, config: SourceConfig, _password: str) -> SourceInfo:
         self.asked += config.addresses
         await trio.sleep(1)
         if not self.uuid:
             raise KingbusError("no answer")
         sets = {"gtid_executed": gtids("a:1-3"), "gtid_owned": gtids("a:4")}
-        return replace(unanswered("db:1"), server_uuid=self.uuid, **sets)
+        return replace(placeholder_source_info("db:1"), server_uuid=self.uuid, **sets)
 
     async def report(self) -> SourceReport:
         async def forward(*_: object) -> Any:
             return json.loads(json.dumps(await self.reporter.report()))
 
-        return await ask_leader(forward, "")
+        return await request_source_report(forward, "")
 
 
 async def test_the_source_report_covers_only_the_current_source(autojump_clock: object) -> None:
@@ -91,4 +91,4 @@ async def test_no_source_report_is_available_without_a_leader() -> None:
     async def forward(*_: object) -> Any:
         raise UnavailableError("no leader")
 
-    assert await ask_leader(forward, "") == SourceReport()
+    assert await request_source_report(forward, "") == SourceReport()

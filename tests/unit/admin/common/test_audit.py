@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, Audit, without_secrets
+from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, Audit, redact_request_body
 from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
 from kingbus.state.audit import LINES_MAX
 from kingbus.state.command import encode
@@ -95,7 +95,7 @@ async def test_the_audit_log_contains_no_secrets(pair: Pair) -> None:
 )
 def test_secrets_are_removed_from_audited_request_bodies(body: Any, shown: Any) -> None:
     """Whatever their form."""
-    assert json.loads(without_secrets(json.dumps(body).encode())) == shown
+    assert json.loads(redact_request_body(json.dumps(body).encode())) == shown
 
 
 async def test_a_password_inside_a_refused_address_is_masked_in_reply_and_audit_log(
@@ -114,7 +114,7 @@ async def test_a_password_inside_a_refused_address_is_masked_in_reply_and_audit_
 def test_empty_and_non_json_bodies_are_audited_as_empty() -> None:
     """What is no JSON may be anything."""
     bodies = (b"", b"{}", b"null", b"password", b"[" * 100_000)
-    assert [without_secrets(body) for body in bodies] == [""] * 5
+    assert [redact_request_body(body) for body in bodies] == [""] * 5
 
 
 async def test_an_oversized_audit_entry_is_truncated_and_stored(pair: Pair) -> None:

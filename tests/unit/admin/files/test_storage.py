@@ -8,7 +8,11 @@ import trio.testing
 
 from kingbus.admin.api.errors import GoneError, NotFoundError, UnavailableError
 from kingbus.admin.api.schema import ReadEntries
-from kingbus.admin.files.storage import HASH_BYTES_MAX, WAIT_SECONDS_MAX, StorageOperations
+from kingbus.admin.files.storage import (
+    HASH_BYTES_MAX,
+    STATE_HASH_WAIT_SECONDS_MAX,
+    StorageOperations,
+)
 from kingbus.raft.types import Entry
 from kingbus.storage.errors import CorruptRecordError
 from tests.support.relay_node import MemoryLog, RelayNode, run_inline
@@ -111,4 +115,4 @@ async def test_the_state_hash_is_computed_at_exactly_the_requested_index(autojum
     began = trio.current_time()
     with pytest.raises(UnavailableError):
         await asked.state(index + 100)
-    assert trio.current_time() - began == WAIT_SECONDS_MAX
+    assert trio.current_time() - began == STATE_HASH_WAIT_SECONDS_MAX

@@ -9,7 +9,12 @@ import trio
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.schema import AddMember
-from kingbus.admin.http.access import BODY_BYTES_MAX, OPEN_PATHS, Access, Guard
+from kingbus.admin.http.access import (
+    BODY_BYTES_MAX,
+    PATHS_WITHOUT_AUTH,
+    AccessMiddleware,
+    AccessSettings,
+)
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import NotLeaderError
 from kingbus.node.lag import Lag
@@ -21,10 +26,10 @@ from kingbus.pb.command_pb2 import (
     User,
     UserChanges,
 )
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, Secret
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret, Secret
 from kingbus.state.command import encode
-from kingbus.state.contents import copy_of
-from kingbus.storage.at_rest import AtRestStatus
+from kingbus.state.contents import copy_protobuf_message
+from kingbus.storage.at_rest import LogEncodingStatus
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.fakes import ELECTION_SECONDS, FAKE_CONTENT, Pair
@@ -258,7 +263,7 @@ async def test_a_source_is_checked_and_replicated_with_its_password_encrypted(
     assert config.start_from == "earliest"
     assert b"hunter2" not in config.SerializeToString()
     assert pair.secret is not None
-    assert pair.secret.open(config.password, SOURCE_PASSWORD) == "hunter2"
+    assert pair.secret.open(config.password, SOURCE_PASSWORD_PURPOSE) == "hunter2"
 
     assert (await browser.data("GET", "/binlog/syncer/status"))["current_addr"] is None
     pair.n1.receiver.now.address = "10.0.0.10:3306"
@@ -366,7 +371,7 @@ async def test_source_config_can_be_stored_without_starting_the_receiver(pair: P
     assert pair.shared.state.source_config is not None
     assert not pair.shared.state.source_config.started
     pair.n1.receiver.refusal = ""
-    configured = copy_of(pair.shared.state.source_config)
+    configured = copy_protobuf_message(pair.shared.state.source_config)
     configured.tls.mode = "preferred"
     assert pair.n1.channel.source.is_stored(configured, None)  # it is the default
     configured.tls.mode = "required"
@@ -474,7 +479,7 @@ async def test_streamed_request_body_over_the_size_limit_returns_413() -> None:
         sent.append(message)
 
     scope = {"type": "http", "method": "POST", "path": "/members", "headers": []}
-    await Guard(app, Access())(scope, receive, send)
+    await AccessMiddleware(app, AccessSettings())(scope, receive, send)
 
     assert sent[0]["status"] == 413
     assert received == 5
@@ -677,7 +682,7 @@ async def test_health_probes_accept_get_head_and_options(
     pair: Pair, method: str, path: str
 ) -> None:
     """HAProxy asks with OPTIONS unless it is told otherwise, others with HEAD."""
-    browser = Browser(pair.n2, Access(token=Secret("admin-token")))
+    browser = Browser(pair.n2, AccessSettings(token=Secret("admin-token")))
     fine = await browser.ask(method, path)
     assert fine.status_code == 200
     assert bool(fine.content) == (method != "HEAD")
@@ -715,7 +720,7 @@ async def test_a_node_reports_its_catch_up_progress_after_a_snapshot(pair: Pair)
 async def test_status_reports_compression_and_encryption_at_rest(pair: Pair) -> None:
     """What is set, what it saved, and how many segments have it; unknown is null."""
     browser = Browser(pair.n1)
-    pair.at_rest = AtRestStatus(level=0, key_id="", segments=3, transformed_segments=1)
+    pair.at_rest = LogEncodingStatus(level=0, key_id="", segments=3, transformed_segments=1)
     assert (await browser.data("GET", "/status"))["at_rest"] == {
         "compress": "none",
         "level": None,
@@ -729,7 +734,7 @@ async def test_status_reports_compression_and_encryption_at_rest(pair: Pair) -> 
         "transformed_segments": 1,
         "sealed_segments": 0,
     }
-    pair.at_rest = AtRestStatus(
+    pair.at_rest = LogEncodingStatus(
         level=3,
         key_id="5eed",
         data_bytes=400,
@@ -880,7 +885,7 @@ async def test_openapi_description_lists_public_routes_and_their_status_codes(pa
             assert "200" in promised
             assert "403" in promised
             assert "422" not in promised, (method, path)
-            assert ("401" in promised) == (path not in OPEN_PATHS)
+            assert ("401" in promised) == (path not in PATHS_WITHOUT_AUTH)
             assert {"400", "413"} <= promised or "requestBody" not in operation
             for status in promised - {"200"}:
                 content = operation["responses"][status]["content"]["application/json"]
@@ -901,7 +906,7 @@ async def test_all_routes_but_probes_need_a_token_and_the_read_token_cannot_writ
     pair: Pair,
 ) -> None:
     """With a token every route but the probes needs it; the read token reads only."""
-    access = Access(token=Secret("admin-token"), read_token=Secret("read-token"))
+    access = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))
     browser = Browser(pair.n1, access)
 
     async def status(method: str, path: str, token: str = "") -> int:
@@ -922,7 +927,7 @@ async def test_all_routes_but_probes_need_a_token_and_the_read_token_cannot_writ
 
 async def test_cross_origin_browser_requests_are_refused(pair: Pair) -> None:
     """A browser on another page, or a name re-pointed to this address, cannot use the API."""
-    browser = Browser(pair.n1, Access(hosts=frozenset({"localhost"})))
+    browser = Browser(pair.n1, AccessSettings(hosts=frozenset({"localhost"})))
 
     evil = await browser.ask("POST", "/leader/transfer", headers={"origin": "http://evil.example"})
     assert evil.status_code == 403
@@ -934,7 +939,7 @@ async def test_cross_origin_browser_requests_are_refused(pair: Pair) -> None:
 
 async def test_health_endpoint_accepts_any_host_header(pair: Pair) -> None:
     """Load balancers send the name that their own clients ask for."""
-    browser = Browser(pair.n1, Access(hosts=frozenset({"localhost"})))
+    browser = Browser(pair.n1, AccessSettings(hosts=frozenset({"localhost"})))
     for path in ("/health", "/ready"):
         found = await browser.ask("GET", path, headers={"host": "db.example.net"})
         assert found.status_code == 200, found.text

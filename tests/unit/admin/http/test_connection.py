@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.admin.http import connection
-from kingbus.admin.http.access import Receive, Scope, Send
+from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
 from kingbus.inputs.addresses import Address
 from kingbus.net.connection_limits import ConnectionLimiter, Limits
 from tests.support.admin.http_server import serving
@@ -119,7 +119,7 @@ async def test_streaming_http_response_is_delivered_completely() -> None:
             await trio.sleep(0.001)
             yield b"piece "
 
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+    async def app(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         await StreamingResponse(pieces())(scope, receive, send)
 
     async with serving(app=app) as address:
@@ -131,7 +131,7 @@ async def test_client_disconnect_is_detected_while_the_handler_is_running() -> N
     """Although nothing is sent to it."""
     is_asked, is_noticed = trio.Event(), trio.Event()
 
-    async def app(_scope: Scope, receive: Receive, _send: Send) -> None:
+    async def app(_scope: AsgiScope, receive: AsgiReceive, _send: AsgiSend) -> None:
         await receive()
         is_asked.set()
         assert (await receive())["type"] == "http.disconnect"
@@ -160,7 +160,7 @@ async def test_idle_connections_are_evicted_at_the_connection_limit() -> None:
 async def test_a_connection_with_an_incomplete_request_times_out(autojump_clock: object) -> None:
     """Also that of a client that sends its request a byte at a time."""
     async with serving() as address:
-        with trio.fail_after(2 * connection.FIRST_SECONDS_MAX):
+        with trio.fail_after(2 * connection.FIRST_REQUEST_SECONDS_MAX):
             async with await trio.open_tcp_stream(address.host, address.port) as client:
                 await client.send_all(b"GET")
                 assert await client.receive_some() == b""

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kingbus.accounts.users import new_user
 from kingbus.admin.api.replies import JournalData
-from kingbus.admin.http.access import CERTIFICATE_FAULT, Access, App, Message
+from kingbus.admin.http.access import CERTIFICATE_FAULT_SCOPE_KEY, AccessSettings, AsgiApp, Message
 from kingbus.admin.http.answers import success
 from kingbus.admin.http.app import create_app
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command, UserChanges
@@ -21,7 +21,7 @@ from kingbus.state.command import encode
 from tests.support.admin.fakes import Pair
 
 
-async def ask(app: App, method: str, path: str, **options: Any) -> httpx.Response:
+async def ask(app: AsgiApp, method: str, path: str, **options: Any) -> httpx.Response:
     transport = httpx.ASGITransport(app=app)  # type: ignore[arg-type]
     async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1:9595") as client:
         return await client.request(method, path, **options)
@@ -135,9 +135,9 @@ async def test_event_stream_closes_when_the_viewers_account_changes_or_is_droppe
         "path": "/live",
         "query_string": b"",
         "headers": [(b"authorization", b"Bearer ana:first")],
-        CERTIFICATE_FAULT: lambda: fault,
+        CERTIFICATE_FAULT_SCOPE_KEY: lambda: fault,
     }
-    await create_app(member.operations, version="1", access=Access(is_open=False))(
+    await create_app(member.operations, version="1", access=AccessSettings(is_open=False))(
         scope, receive, send
     )
     assert events == 4

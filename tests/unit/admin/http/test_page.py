@@ -8,11 +8,11 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.replies import AuditData, JournalData
 from kingbus.admin.http.page import events, live
-from kingbus.admin.http.page.headline import headline_of
+from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.live import LivePageData
 from kingbus.admin.status import examiner
 from kingbus.health.verdict import Verdict
-from kingbus.problems import CHANGE_STARTED
+from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.health.replicas import attached
@@ -57,9 +57,9 @@ async def test_status_page_lists_1000_replicas_but_refreshes_less_often(autojump
     assert {"warnings", "away", "left_out"} <= facts.keys(), "scripts for 0.2.0 read them"
     assert {"host", "port", "last_gtid", "connect_time"} <= facts["replicas"][0].keys()
     assert {"tls", "current_gtid"} <= facts["sources"][0].keys()
-    await trio.sleep(2 * live.EVERY_SECONDS)
+    await trio.sleep(2 * live.PAGE_REFRESH_SECONDS)
     assert await page.snapshot() is first
-    await trio.sleep(live.EVERY_SECONDS)
+    await trio.sleep(live.PAGE_REFRESH_SECONDS)
     assert await page.snapshot() is not first
 
 
@@ -77,7 +77,7 @@ CHANGE = AuditData(
 
 @pytest.fixture(scope="module")
 def summaries():
-    return events.summaries_of(Pair().n1.operations)
+    return events.route_summaries_by_action(Pair().n1.operations)
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def summaries():
             "ana tried to remove a member (n3), which was refused: no",
         ),
         (
-            {"action": "DELETE /members", "done": False, "refusal": CHANGE_STARTED},
+            {"action": "DELETE /members", "done": False, "refusal": SELF_REMOVAL_AUDIT_TEXT},
             "ana began to remove a member",
         ),
         (
@@ -123,7 +123,7 @@ def test_status_page_merges_audit_and_journal_entries_newest_first(summaries):
     assert kinds == ["refusal", "member", "change"]
     over = event.model_copy(update={"state": "over", "text": "n1: the disk is full"})
     assert events.lately([], [over], {})[0]["text"] == "resolved: n1: the disk is full"
-    assert len(events.lately([CHANGE] * 99, [event], {})) == events.EVENTS_MAX
+    assert len(events.lately([CHANGE] * 99, [event], {})) == events.PAGE_EVENTS_MAX
 
 
 def test_status_page_event_list_omits_successful_instance_observations(summaries):
@@ -178,7 +178,7 @@ SUSPECT = {"address": "db2", "state": "suspect", "severity": "warning"}
 def test_the_headline_is_green_only_if_the_databases_have_no_warnings(status, news, word, words):
     site = {"channel": "", "recent_failover": None, "commits": FINE, "successor": FINE}
     verdict = Verdict(status=status, reason="the reason")
-    headline = headline_of(verdict, [site | {"instances": []} | news])
+    headline = build_headline(verdict, [site | {"instances": []} | news])
     said = " ".join([headline["text"], *headline["notes"]])
     assert (headline["word"], headline["severity"] == "ok") == (word, not news)
     assert words in said
@@ -193,7 +193,7 @@ async def test_the_page_promptly_reports_a_missing_leader(autojump_clock):
     began = trio.current_time()
     facts = json.loads(await page.snapshot())
 
-    assert trio.current_time() - began <= examiner.LEADER_SECONDS_MAX
+    assert trio.current_time() - began <= examiner.LEADER_QUERY_SECONDS_MAX
     assert facts["verdict"]["status"] == "DOWN"
     assert facts["sources"][0]["error"]
 

@@ -6,9 +6,14 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.accounts.users import FREE_FAILURES, PENALTY_SECONDS_MAX, has_password, new_user
+from kingbus.accounts.users import (
+    LOGIN_DELAY_SECONDS_MAX,
+    UNDELAYED_LOGIN_FAILURES,
+    has_password,
+    new_user,
+)
 from kingbus.admin.common.catch_up import LaggingError
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.page.routes import files as page_files
 from kingbus.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges
 from kingbus.state.command import encode
@@ -194,14 +199,14 @@ async def test_api_requires_no_authentication_if_no_tokens_are_configured() -> N
 async def test_accounts_alone_can_protect_the_api_without_a_token() -> None:
     """Without a token, but not open either."""
     pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
-    browser = Browser(pair.n1, Access(is_open=False))
+    browser = Browser(pair.n1, AccessSettings(is_open=False))
     for authorization, status in (("", 401), ("Bearer x", 401), (f"Bearer ana:{PASSWORD}", 200)):
         reply = await browser.ask("GET", "/status", headers={"authorization": authorization})
         assert reply.status_code == status
         assert ("there is no administrator yet" in reply.text) == (status == 401)
     assert (await browser.ask("GET", "/health")).status_code == 200
     pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
-    reply = await Browser(pair.n1, Access(is_open=False)).ask("GET", "/status")
+    reply = await Browser(pair.n1, AccessSettings(is_open=False)).ask("GET", "/status")
     assert (reply.status_code, reply.json().get("hint")) == (401, None)
 
 
@@ -289,12 +294,14 @@ async def test_replies_to_wrong_tokens_are_delayed(autojump_clock: object) -> No
         await browser.ask("GET", "/members", headers=headers)
         return trio.current_time() - begun
 
-    assert [await seconds("Bearer x") for _ in range(FREE_FAILURES)] == [0.0] * FREE_FAILURES
+    assert [await seconds("Bearer x") for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
+        0.0
+    ] * UNDELAYED_LOGIN_FAILURES
     waited = [await seconds("Bearer x") for _ in range(6)]
     assert waited == sorted(waited)
-    assert 0 < waited[0] < waited[-1] == PENALTY_SECONDS_MAX
+    assert 0 < waited[0] < waited[-1] == LOGIN_DELAY_SECONDS_MAX
     assert await seconds("") == 0
-    assert await seconds("Bearer admin-token") == PENALTY_SECONDS_MAX
+    assert await seconds("Bearer admin-token") == LOGIN_DELAY_SECONDS_MAX
     assert await seconds("Bearer admin-token") == 0
 
 

@@ -4,7 +4,7 @@ import httpx
 import trio
 
 from kingbus import metrics
-from kingbus.admin.http.server import metrics_app, serve_http
+from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import bound_address, listen
 
@@ -26,7 +26,7 @@ async def test_metrics_are_served_and_refreshed() -> None:
     stop = trio.Event()
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve_http, metrics_app(exposition), opened, stop)
+            await nursery.start(serve_http, create_metrics_app(exposition), opened, stop)
             async with httpx.AsyncClient(trust_env=False) as client:
                 found = await client.get(f"{url}/metrics")
                 missing = await client.get(f"{url}/")

@@ -17,15 +17,15 @@ import pytest
 from kingbus.accounts.roles import Role
 from kingbus.accounts.users import new_user
 from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.service.sql import SqlAdministration
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig, UserChanges
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.security.secrets import SOURCE_PASSWORD, Secret
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret
 from kingbus.servers.connection import SourceConnection
-from kingbus.sql.admin_statements import SOURCE_OPTIONS, AdminStatement
+from kingbus.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
 from kingbus.sql.queries import Session, answer
 from kingbus.sql.statements import parse
 from tests.support.admin.fakes import Pair
@@ -62,7 +62,7 @@ class Scene:
             return await (SourceConnection.open if is_real else pretend)(address, **options)
 
         inquiry._connect = connect
-        access = Access(token=Secret("admin-token"), read_token=Secret("read-token"))
+        access = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))
         self.app: Any = create_app(self.pair.n2.operations, version="1", access=access)
 
     def _apply(self, command: Command) -> None:
@@ -72,7 +72,7 @@ class Scene:
     def reset(self) -> None:
         """The source as it was at first."""
         assert self.pair.secret is not None
-        sealed = self.pair.secret.seal(STORED, SOURCE_PASSWORD)
+        sealed = self.pair.secret.seal(STORED, SOURCE_PASSWORD_PURPOSE)
         config = SourceConfig(addresses=[SOURCE], user="repl", password=sealed)
         self._apply(Command(source_config=config))
         self.state.choice = SourceChoice(number=1, address=SOURCE)
@@ -195,7 +195,7 @@ def statements(server: PasswordCollector) -> Iterator[str]:
     long = ", ".join(f"SOURCE_SSL_{name}='{'x' * 200}'" for name in ("CA", "CERT", "KEY"))
     yield f"CHANGE REPLICATION SOURCE TO {address}"
     yield f"CHANGE MASTER TO {long}, SOURCE_USER='{'u' * 32}', SOURCE_SSL=0, {address}"
-    for option in sorted(SOURCE_OPTIONS - {"IGNORE_SERVER_IDS"}):
+    for option in sorted(CHANGE_SOURCE_OPTION_NAMES - {"IGNORE_SERVER_IDS"}):
         yield f"CHANGE REPLICATION SOURCE TO {option}='{server.address}'"
     yield f"START REPLICA FOR CHANNEL '{server.address}'"
     yield f"CREATE USER 'u'@'127.0.0.1' IDENTIFIED BY '{server.address}'"

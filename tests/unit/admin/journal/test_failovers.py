@@ -3,18 +3,28 @@
 from dataclasses import replace
 
 from kingbus.admin.api.schema import Rewound
-from kingbus.admin.failover.guards import Presence
-from kingbus.admin.failover.promotion_evidence import Evidence
-from kingbus.admin.journal.failovers import ATTEMPTS_MAX, REASONS_SECONDS, PromotionJournal
-from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, ChangeTracker, Observation, lines_of
+from kingbus.admin.failover.guards import FormerSourceState
+from kingbus.admin.failover.promotion_evidence import ObservedPromotion
+from kingbus.admin.journal.failovers import (
+    GUARD_REASONS_WAIT_SECONDS,
+    LOGGED_CALL_OFFS_MAX,
+    PromotionJournal,
+)
+from kingbus.admin.journal.news import (
+    FORGET_SUBJECT_AFTER_SECONDS,
+    KIND_SOURCE,
+    ChangeTracker,
+    Observation,
+    build_journal_lines,
+)
 from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion
 from kingbus.source.monitor.monitor import SessionState
-from kingbus.state.instances import FORMER_SOURCE, REPLICA, Instance
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, Instance
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD
 from tests.support.admin.fakes import Pair
 
-OLD = Instance(address="old:1", role=FORMER_SOURCE)
+OLD = Instance(address="old:1", role=ROLE_FORMER_SOURCE)
 REASONS = ["new:1 is chosen as the only fit candidate", "third:1 is not chosen: it is suspect"]
 FENCED = [FencedServer(address="old:1")]
 
@@ -24,8 +34,8 @@ def record(state: str, time: int = 102, **more: object) -> Promotion:
     return Promotion(state=state, time=time, **fields)
 
 
-def witnessed(state: str, **more: object) -> Evidence:
-    return Evidence(
+def witnessed(state: str, **more: object) -> ObservedPromotion:
+    return ObservedPromotion(
         record=record(state, **more),
         noticed_at=102,
         is_witnessed=True,
@@ -42,18 +52,22 @@ class Journal:
         self.channel = channel
         self.lines: list[JournalLine] = []
 
-    def promotion(self, found: Evidence, now: float) -> list[str]:
+    def promotion(self, found: ObservedPromotion, now: float) -> list[str]:
         story = PromotionJournal(self.channel, self.lines, now)
-        return self._add(list(story.of_promotions([found], [], "")), now)
+        return self._add(list(story.observe_promotion_steps([found], [], "")), now)
 
-    def old_source(self, last: Promotion, entry: Instance | None, seen: Presence) -> list[str]:
+    def old_source(
+        self, last: Promotion, entry: Instance | None, seen: FormerSourceState
+    ) -> list[str]:
         now = self.lines[-1].time / 1e6 + 60
         story = PromotionJournal(self.channel, self.lines, now)
-        return self._add(list(story.old_sources(last, filter(None, [entry]), {"old:1": seen})), now)
+        return self._add(
+            list(story.observe_old_sources(last, filter(None, [entry]), {"old:1": seen})), now
+        )
 
     def _add(self, observed: list[Observation], now: float) -> list[str]:
-        news = ChangeTracker(self.lines).of(SOURCE, observed, now)
-        added = lines_of(news, self.lines[-1].time if self.lines else 0, now)
+        news = ChangeTracker(self.lines).of(KIND_SOURCE, observed, now)
+        added = build_journal_lines(news, self.lines[-1].time if self.lines else 0, now)
         self.lines += added
         return [each.text for each in added]
 
@@ -77,28 +91,32 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
 
 
 def test_the_receiver_state_is_ordered_correctly_among_the_failover_steps() -> None:
-    pulling = Observation(kind=SOURCE, subject="", state="any", text="")
+    pulling = Observation(kind=KIND_SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
-        told = PromotionJournal("", (), 104).of_promotions([witnessed("done")], [pulling], address)
+        told = PromotionJournal("", (), 104).observe_promotion_steps(
+            [witnessed("done")], [pulling], address
+        )
         assert list(told).index(pulling) == index
 
 
 def test_a_new_leader_computes_the_write_pause_from_the_previous_leaders_entry() -> None:
     journal = Journal("orders")
     journal.promotion(witnessed("begun"), 102)
-    promoted, pause = journal.promotion(Evidence(record=record("done", 110), noticed_at=115), 115)
+    promoted, pause = journal.promotion(
+        ObservedPromotion(record=record("done", 110), noticed_at=115), 115
+    )
     assert promoted == "channel orders: a guard promoted new:1 in place of old:1"
     assert "at most 10.5 s, from the last known sign of life of old:1" in pause
 
 
 def test_journal_waits_for_the_guards_failover_reasons_and_reports_unknowns_as_unknown() -> None:
-    found = Evidence(record=record("done"), noticed_at=105)
+    found = ObservedPromotion(record=record("done"), noticed_at=105)
     assert Journal().promotion(found, 105) == []
     assert Journal().promotion(replace(found, guards_reasons=REASONS), 105)[:2] == REASONS
-    chosen, _, pause = Journal().promotion(found, 105 + REASONS_SECONDS)
+    chosen, _, pause = Journal().promotion(found, 105 + GUARD_REASONS_WAIT_SECONDS)
     assert chosen == "new:1 is chosen for reasons that only the guard's output shows"
     assert pause.endswith("when writes stopped is not known")
-    assert Journal().promotion(found, 200 + FORGET_SECONDS) == []
+    assert Journal().promotion(found, 200 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
 def test_journal_uses_the_leaders_failover_reasons_if_an_older_guard_sends_none() -> None:
@@ -116,12 +134,16 @@ def test_write_pause_duration_includes_an_earlier_unfinished_promotion() -> None
 
 def test_switchover_write_pause_is_measured_from_fencing_the_old_source() -> None:
     journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
-    assert journal.promotion(Evidence(record=begun, noticed_at=90, fenced_at=101.5), 102) == [
+    assert journal.promotion(
+        ObservedPromotion(record=begun, noticed_at=90, fenced_at=101.5), 102
+    ) == [
         "new:1 is chosen by an operator",
         "the promotion makes old:1 read-only",
     ]
     done = record("done", by_guard=False, fenced=FENCED)
-    pause = journal.promotion(Evidence(record=done, noticed_at=103, ended_at=102.0), 103)[-1]
+    pause = journal.promotion(ObservedPromotion(record=done, noticed_at=103, ended_at=102.0), 103)[
+        -1
+    ]
     assert pause.startswith("writes paused for at most 0.5 s, from the fence of the old source")
     assert journal.old_source(done, OLD, "") == [
         "the old source old:1 is fenced: it is read-only, and no replica yet"
@@ -131,7 +153,9 @@ def test_switchover_write_pause_is_measured_from_fencing_the_old_source() -> Non
 def test_write_pause_start_is_unknown_if_the_fenced_source_was_already_read_only() -> None:
     fenced = [FencedServer(address="old:1", were_on=["read_only"])]
     done = record("done", by_guard=False, fenced=fenced)
-    pause = Journal().promotion(Evidence(record=done, noticed_at=90, fenced_at=101), 103)[-1]
+    pause = Journal().promotion(ObservedPromotion(record=done, noticed_at=90, fenced_at=101), 103)[
+        -1
+    ]
     assert pause.endswith("when writes stopped is not known")
 
 
@@ -139,7 +163,7 @@ def test_repeated_failed_promotions_are_journaled_only_up_to_a_limit() -> None:
     journal = Journal()
     told = [journal.promotion(witnessed("called-off", id=at), 102 + at) for at in range(1, 50)]
     assert told[0][-1] == "the promotion of new:1 was called off"
-    assert sum(map(bool, told)) == ATTEMPTS_MAX
+    assert sum(map(bool, told)) == LOGGED_CALL_OFFS_MAX
     assert len(journal.promotion(witnessed("done", id=50), 160)) == 5
 
 
@@ -155,7 +179,7 @@ def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promo
     assert journal.old_source(later, replace(OLD, held="it has DDL"), "read-only") == [
         "the old source old:1 waits for an operator: it has DDL"
     ]
-    assert journal.old_source(later, replace(OLD, role=REPLICA), "") == [
+    assert journal.old_source(later, replace(OLD, role=ROLE_REPLICA), "") == [
         "the old source old:1 has rejoined as a read-only replica"
     ]
     assert journal.old_source(later, None, "") == []

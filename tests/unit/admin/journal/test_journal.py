@@ -7,18 +7,18 @@ import trio
 
 from kingbus.admin.journal import observations as facts
 from kingbus.admin.journal.news import (
-    COMBINED_MIN,
-    FORGET_SECONDS,
-    LEADER,
-    LINES_A_MINUTE,
-    MEMBER,
-    PURGE,
+    COMBINED_REPLICAS_MIN,
+    FORGET_SUBJECT_AFTER_SECONDS,
+    KIND_LEADER,
+    KIND_MEMBER,
+    KIND_PURGE,
+    KIND_REPLICA,
+    KIND_WARNING,
     PURGE_PAUSE_SECONDS,
-    REPLICA,
-    WARNING,
+    SUBJECT_LINES_PER_MINUTE_MAX,
     ChangeTracker,
     Observation,
-    lines_of,
+    build_journal_lines,
 )
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.membership.cluster import Cluster
@@ -27,14 +27,19 @@ from kingbus.node.leadership import Leadership
 from kingbus.pb.command_pb2 import JournalLine, SourceConfig
 from kingbus.retention.purger import SeenReplica
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 from tests.support.admin.fakes import FakeReceiverStatus, FakeStatus
 from tests.support.memory_node import eventually
 
-UP = Observation(kind=MEMBER, subject="n2", state="up", text="n2 is up")
+UP = Observation(kind=KIND_MEMBER, subject="n2", state="up", text="n2 is up")
 DOWN = replace(UP, state="down", text="n2 is down", usual=False)
 WARNED = Observation(
-    kind=WARNING, subject="n1", state="on", text="n1: 7 s ahead", usual=False, code="clock-differs"
+    kind=KIND_WARNING,
+    subject="n1",
+    state="on",
+    text="n1: 7 s ahead",
+    usual=False,
+    code="clock-differs",
 )
 
 
@@ -50,20 +55,20 @@ def told(
 def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     """What is as ever is told once it has changed, and each state once."""
     news = ChangeTracker(())
-    assert told(news, MEMBER, [UP]) == []
-    assert told(news, MEMBER, [DOWN], 1) == ["down"]
-    assert told(news, MEMBER, [DOWN], 2) == []
-    assert told(ChangeTracker(()), MEMBER, [DOWN]) == ["down"]
-    assert told(news, MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
+    assert told(news, KIND_MEMBER, [UP]) == []
+    assert told(news, KIND_MEMBER, [DOWN], 1) == ["down"]
+    assert told(news, KIND_MEMBER, [DOWN], 2) == []
+    assert told(ChangeTracker(()), KIND_MEMBER, [DOWN]) == ["down"]
+    assert told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
 def test_new_leader_journals_missed_changes_without_repeating_entries() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
-    lines = lines_of([DOWN, WARNED], 0, 100.0)
+    lines = build_journal_lines([DOWN, WARNED], 0, 100.0)
     news = ChangeTracker(lines)
-    assert told(news, MEMBER, [DOWN], 101) == []
-    assert told(news, WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
-    assert told(ChangeTracker(lines), MEMBER, [UP], 101) == ["up"]
+    assert told(news, KIND_MEMBER, [DOWN], 101) == []
+    assert told(news, KIND_WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
+    assert told(ChangeTracker(lines), KIND_MEMBER, [UP], 101) == ["up"]
 
 
 async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
@@ -89,22 +94,22 @@ async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
 def test_an_event_that_was_not_stored_is_retried() -> None:
     """A line that could not be stored comes with the next look."""
     news = ChangeTracker(())
-    assert news.of(MEMBER, [DOWN], 0) == news.of(MEMBER, [DOWN], 1) == [DOWN]
+    assert news.of(KIND_MEMBER, [DOWN], 0) == news.of(KIND_MEMBER, [DOWN], 1) == [DOWN]
 
 
 def test_removed_members_and_cleared_warnings_are_recorded() -> None:
     """Of members that were removed, and of warnings, unless the member does not answer."""
     news = ChangeTracker(())
-    assert told(news, WARNING, [WARNED]) == ["on"]
-    assert news.of(WARNING, [], 1, silent={"n1"}) == []
-    assert told(news, WARNING, [], 2) == ["over"]
-    assert told(news, WARNING, [], 3) == []
-    assert told(news, WARNING, [WARNED], 4) == ["on"]
-    told(news, MEMBER, [UP, replace(UP, subject="n3")], 5)
-    texts = [each.text for each in news.of(MEMBER, [], 6)]
+    assert told(news, KIND_WARNING, [WARNED]) == ["on"]
+    assert news.of(KIND_WARNING, [], 1, silent={"n1"}) == []
+    assert told(news, KIND_WARNING, [], 2) == ["over"]
+    assert told(news, KIND_WARNING, [], 3) == []
+    assert told(news, KIND_WARNING, [WARNED], 4) == ["on"]
+    told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 5)
+    texts = [each.text for each in news.of(KIND_MEMBER, [], 6)]
     assert texts == ["n2 was removed from the cluster", "n3 was removed from the cluster"]
-    assert told(news, MEMBER, [], 6) == ["removed", "removed"]
-    assert told(news, MEMBER, [], 7 + FORGET_SECONDS) == []
+    assert told(news, KIND_MEMBER, [], 6) == ["removed", "removed"]
+    assert told(news, KIND_MEMBER, [], 7 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
 def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> None:
@@ -117,7 +122,7 @@ def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> Non
     news, texts = ChangeTracker(()), []
     for up, announced in (({1}, ()), ({1, 2}, (2,)), ({1}, (2,))):
         status = FakeStatus(1, "leader", 1, 10, up=frozenset(up))
-        found = news.of(MEMBER, list(facts.members(cluster, status, announced)), 0)
+        found = news.of(KIND_MEMBER, list(facts.members(cluster, status, announced)), 0)
         news.note(found, 0)
         texts += [each.text for each in found]
     assert texts == ["n2 has joined the cluster", "n2 is down"]
@@ -143,7 +148,7 @@ def test_starting_receiver_is_not_journaled_as_stopped() -> None:
 
 def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
     needs = [
-        Need(replica=uuid, index=1, seen_seconds_ago=0, host=host)
+        ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=0, host=host)
         for uuid, host in (("a", "db1"), ("b", "db1"), ("c", "db2"))
     ]
     seen = [SeenReplica(need=each, bytes_left=1, seconds_left=None) for each in needs]
@@ -154,54 +159,58 @@ def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
 def test_journal_entries_for_a_flapping_member_are_rate_limited() -> None:
     """A few lines a minute about each subject; the last state is told in the end."""
     news = ChangeTracker(())
-    looks = [told(news, MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
-    assert sum(map(len, looks)) == LINES_A_MINUTE
-    assert told(news, MEMBER, [UP], 200) + told(news, MEMBER, [DOWN], 201) != []
+    looks = [told(news, KIND_MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
+    assert sum(map(len, looks)) == SUBJECT_LINES_PER_MINUTE_MAX
+    assert told(news, KIND_MEMBER, [UP], 200) + told(news, KIND_MEMBER, [DOWN], 201) != []
     purges = [
-        Observation(kind=PURGE, subject="", state=f"binlog.{at}", text="") for at in range(100)
+        Observation(kind=KIND_PURGE, subject="", state=f"binlog.{at}", text="") for at in range(100)
     ]
     news = ChangeTracker(())
-    told(news, PURGE, purges[:1])
-    assert [at for at in range(1, 100) if told(news, PURGE, [purges[at]], at * 20)] == [
+    told(news, KIND_PURGE, purges[:1])
+    assert [at for at in range(1, 100) if told(news, KIND_PURGE, [purges[at]], at * 20)] == [
         1,
         1 + int(PURGE_PAUSE_SECONDS) // 20,
         1 + 2 * int(PURGE_PAUSE_SECONDS) // 20,
         1 + 3 * int(PURGE_PAUSE_SECONDS) // 20,
     ]
-    leaders = [Observation(kind=LEADER, subject="", state=str(at), text="") for at in range(20)]
-    assert sum(len(told(news, LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
+    leaders = [
+        Observation(kind=KIND_LEADER, subject="", state=str(at), text="") for at in range(20)
+    ]
+    assert sum(len(told(news, KIND_LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
 
 
 def test_first_binlog_file_is_not_journaled_as_a_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
     news = ChangeTracker(())
-    first = Observation(kind=PURGE, subject="", state="binlog.1", text="")
-    assert told(news, PURGE, []) == told(news, PURGE, [first], 1) == []
-    assert told(news, PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
+    first = Observation(kind=KIND_PURGE, subject="", state="binlog.1", text="")
+    assert told(news, KIND_PURGE, []) == told(news, KIND_PURGE, [first], 1) == []
+    assert told(news, KIND_PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
 
 
 def test_unknown_member_state_creates_no_journal_entry() -> None:
     """An empty state is neither news nor an end."""
     news = ChangeTracker(())
-    told(news, MEMBER, [UP])
-    assert told(news, MEMBER, [replace(UP, state="")], 1) == []
-    assert told(news, MEMBER, [UP], 2) == []
+    told(news, KIND_MEMBER, [UP])
+    assert told(news, KIND_MEMBER, [replace(UP, state="")], 1) == []
+    assert told(news, KIND_MEMBER, [UP], 2) == []
 
 
 def test_simultaneous_replica_events_are_combined_into_one_journal_entry() -> None:
     """One line for all that come at once; ids rise even when the clock goes back."""
     replicas = [
-        Observation(kind=REPLICA, subject=f"uuid-{at}", name=f"host{at}", state="attached", text="")
-        for at in range(COMBINED_MIN + 3)
+        Observation(
+            kind=KIND_REPLICA, subject=f"uuid-{at}", name=f"host{at}", state="attached", text=""
+        )
+        for at in range(COMBINED_REPLICAS_MIN + 3)
     ]
-    (line,) = lines_of(replicas, 0, 1.0)
+    (line,) = build_journal_lines(replicas, 0, 1.0)
     assert line.text == "8 replicas are attached: host0, host1, host2, host3, host4 and 3 more"
-    lines = lines_of([*replicas[:2], DOWN], 5_000_000, 1.0)
+    lines = build_journal_lines([*replicas[:2], DOWN], 5_000_000, 1.0)
     assert [each.time for each in lines] == [5_000_001, 5_000_002, 5_000_003]
 
 
 def test_journal_texts_are_truncated_and_free_of_control_codes() -> None:
     """What a replica or a source calls itself is bounded, and has no control codes."""
-    (line,) = lines_of([replace(DOWN, text="\x1b[2J" + "x" * 5000)], 0, 1.0)
+    (line,) = build_journal_lines([replace(DOWN, text="\x1b[2J" + "x" * 5000)], 0, 1.0)
     assert line.text.isprintable()
     assert len(line.text) <= 500

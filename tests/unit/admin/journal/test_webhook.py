@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from kingbus.admin.http.access import Receive, Scope, Send
+from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.journal import webhook as module
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.inputs.addresses import Address
@@ -47,7 +47,7 @@ async def test_a_webhook_token_may_contain_non_ascii_characters() -> None:
     """It is sent as it is in its file. An error here would end the node."""
     tokens: list[bytes] = []
 
-    async def take(scope: Scope, _receive: Receive, send: Send) -> None:
+    async def take(scope: AsgiScope, _receive: AsgiReceive, send: AsgiSend) -> None:
         tokens.append(dict(scope["headers"])[b"authorization"])
         await send({"type": "http.response.start", "status": 204, "headers": []})
         await send({"type": "http.response.body", "body": b""})
@@ -71,7 +71,7 @@ async def test_webhook_warning_does_not_reveal_the_token() -> None:
     assert "heim" not in told
 
 
-async def refuse(_scope: Scope, _receive: Receive, send: Send) -> None:
+async def refuse(_scope: AsgiScope, _receive: AsgiReceive, send: AsgiSend) -> None:
     await send({"type": "http.response.start", "status": 500, "headers": []})
     await send({"type": "http.response.body", "body": b""})
 

@@ -147,7 +147,7 @@ async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catc
     for do in (joined.load, joined.step):
         await do()
         assert (joined.secret, joined.expected) == (None, present)
-    rig.pair.shared.state.cluster_key = present.announce_after(former, handed=False)
+    rig.pair.shared.state.cluster_key = present.announce_as_replacement(former, handed=False)
     await joined.step()
     assert joined.secret == present
 
@@ -183,7 +183,7 @@ async def test_a_member_that_rebuilds_its_index_ignores_former_keys(
     """The member neither stops nor goes back to a key that the others refuse."""
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     node, file = rig.pair.n2.node, tmp_path / f"{rig.pair.n2.node.id:x}.key"
-    (former.followed_by(present) if keeps_former else present).store(file)
+    (former.concatenate_layout(present) if keeps_former else present).store(file)
     rebuilding = rig.keeper(rig.pair.n2, file if is_configured else None)
     node.applied, node.known_commit = 10, 20
     await rig.announce(former)
@@ -211,7 +211,7 @@ async def test_a_wrong_key_is_refused_once_the_index_is_rebuilt(rig: Rig, tmp_pa
 
 def test_ca_generation_of_a_removed_cluster_key_does_not_apply_to_the_new_key() -> None:
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
-    for announced in (former.announce(), present.announce_after(former, handed=False)):
+    for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
         announced.generation = 3
         assert Trust.of(present, announced) == Trust(secret=present)
-        assert Trust.of(former.followed_by(present), announced).generation == 3
+        assert Trust.of(former.concatenate_layout(present), announced).generation == 3

@@ -14,13 +14,18 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.schema import IssueCertificate, RevokeCertificate, RotateAuthority, RotateKey
 from kingbus.admin.common.catch_up import LaggingError
-from kingbus.admin.keys.client_certificates import client_certificates
+from kingbus.admin.keys.client_certificates import list_client_certificates
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.keys.rotation import Rotation
+from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
-from kingbus.security.authority import Authority, Trust, is_or_follows
+from kingbus.security.authority import Authority, Trust, is_pinned_ca_or_successor
 from kingbus.security.requirement import ConnectionTls
-from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, KeyNotKeptError, WrongKeyError
+from kingbus.security.secrets import (
+    SOURCE_PASSWORD_PURPOSE,
+    ClusterSecret,
+    KeyNotKeptError,
+    WrongKeyError,
+)
 from kingbus.state.command import COMMAND_VERSION
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Member1, Pair
@@ -48,11 +53,11 @@ class Member:
         )
         source = self.made.channel.source
         source.stored._keys = self.keys
-        self.rotation = Rotation(
+        self.rotation = KeyRotationOperations(
             node=self.made.node,  # type: ignore[arg-type]
             relays=self.made.node,  # type: ignore[arg-type]
             keys=self.keys,
-            reseal_passwords=source.stored.reseal_password,
+            reseal_passwords=source.stored.reencrypt_password,
         )
 
     async def step(self) -> None:
@@ -92,7 +97,7 @@ class Rig:
     def store_source(self, password: str) -> None:
         secret = self.leader.keys.secret
         config = SourceConfig(addresses=["h:1"], user="repl", started=True)
-        config.password.CopyFrom(secret.seal(password, SOURCE_PASSWORD))
+        config.password.CopyFrom(secret.seal(password, SOURCE_PASSWORD_PURPOSE))
         self.apply(Command(source_config=config))
 
 
@@ -178,7 +183,7 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     assert present.key_id == changed["key_id"] != former.key_id
     assert rig.leader.keys.trust == Trust(secret=former, next_secret=present)
     assert rig.state.source_config.password.key_id == present.key_id
-    assert present.open(rig.state.source_config.password, SOURCE_PASSWORD) == "hunter2"
+    assert present.open(rig.state.source_config.password, SOURCE_PASSWORD_PURPOSE) == "hunter2"
     assert "n2: no new cluster key yet" in "".join(map(str, rig.leader.rotation.problems()))
     with pytest.raises(ConflictError, match="waits for n2"):
         await rig.leader.rotation.rotate_key(RotateKey())
@@ -197,7 +202,7 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     assert lineage == rig.other.keys.lineage
     assert lineage.trust == Trust(secret=present)
     known = x509.load_pem_x509_certificate(Authority.of(present).certificate().encode())
-    assert is_or_follows(known, lineage.former, Authority.of(former).fingerprint)
+    assert is_pinned_ca_or_successor(known, lineage.former, Authority.of(former).fingerprint)
     assert present.key not in rig.state.cluster_key.SerializeToString()
     assert not rig.state.cluster_key.HasField("handed")
 
@@ -268,7 +273,7 @@ async def test_a_revoked_certificate_stays_revoked(
     assert set(rotation.revoked.times) == {"b", "c"}
 
 
-async def client_of(rotation: Rotation, name: str) -> ConnectionTls:
+async def client_of(rotation: KeyRotationOperations, name: str) -> ConnectionTls:
     """What a listener knows of a client with a new certificate."""
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
@@ -330,7 +335,7 @@ async def test_a_rotation_that_would_invalidate_client_certificates_must_be_forc
     def is_accepted(certificate: x509.Certificate) -> bool:
         lineage = rig.other.keys.lineage
         assert lineage is not None
-        accepted = x509.load_pem_x509_certificates(lineage.of_clients().encode())
+        accepted = x509.load_pem_x509_certificates(lineage.client_authorities_pem().encode())
         return certificate.issuer in [each.subject for each in accepted]
 
     old, app = await issue("old"), await issue("app")
@@ -350,7 +355,7 @@ async def test_a_rotation_that_would_invalidate_client_certificates_must_be_forc
         assert not is_accepted(old)
         assert not is_accepted(app)
         assert is_accepted(renewed) == bool(told["clients"])
-        known = client_certificates(rig.state.cluster_key)
+        known = list_client_certificates(rig.state.cluster_key)
         assert [each.name for each in known] == told["clients"]
 
 
@@ -376,14 +381,14 @@ async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: 
     await rig.settle()
     with pytest.raises(ConflictError, match="which is in use"):
         await rig.leader.rotation.rotate_key(RotateKey())
-    old.followed_by(new).store(files[0])
-    await rig.leader.keys.read_again()
+    old.concatenate_layout(new).store(files[0])
+    await rig.leader.keys.reload_key_file()
     await rig.settle()
     with pytest.raises(ConflictError, match=r"n2: key .* is not in cluster-key-file there"):
         await rig.leader.rotation.rotate_key(RotateKey())
 
-    old.followed_by(new).store(files[1])
-    await rig.other.keys.read_again()
+    old.concatenate_layout(new).store(files[1])
+    await rig.other.keys.reload_key_file()
     await rig.settle()
     assert rig.other.keys.secret == old
     await rig.leader.rotation.rotate_key(RotateKey())
@@ -420,4 +425,4 @@ async def test_old_cluster_key_is_not_trusted_for_client_certificates_if_none_we
     lineage = rig.other.keys.lineage
     assert lineage is not None
     assert lineage.former
-    assert lineage.of_clients() == lineage.trust.accepted()
+    assert lineage.client_authorities_pem() == lineage.trust.accepted()

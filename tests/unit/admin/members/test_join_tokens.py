@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from kingbus.admin.api.token_text import MalformedTokenError, TokenText, hash_of, new_secret
-from kingbus.admin.http.access import Access
+from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.members.join_tokens import JoinCallHandler
 from kingbus.daemon.tls.peer_trust import PeerTrust
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.security.authority import Authority, fingerprint_of
+from kingbus.security.authority import Authority, public_key_fingerprint
 from kingbus.security.secrets import Secret
 from kingbus.state.command import encode
 from tests.support.admin.api_client import Browser
@@ -206,10 +206,10 @@ async def test_join_discovery_needs_no_credentials_and_reveals_no_secret(pair: P
     from cryptography import x509
 
     token = await create(pair)
-    browser = Browser(pair.n2, Access(token=Secret("t")))
+    browser = Browser(pair.n2, AccessSettings(token=Secret("t")))
     told = await browser.data("POST", "/join", {"id": token.id})
     certificate = x509.load_pem_x509_certificate(told["authority"].encode())
-    assert fingerprint_of(certificate.public_key()) == token.fingerprint
+    assert public_key_fingerprint(certificate.public_key()) == token.fingerprint
     assert pair.secret is not None
     assert token.fingerprint == Authority.of(pair.secret).fingerprint
     assert told["peer_urls"] == ["http://127.0.0.1:5001", "http://127.0.0.1:5002"]

@@ -8,12 +8,18 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.accounts.users import ADMIN, REPLICATION, has_password, new_user, stored_user
+from kingbus.accounts.users import (
+    ADMIN,
+    REPLICATION,
+    has_password,
+    new_user,
+    user_from_stored_record,
+)
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.schema import ChangeUsers
-from kingbus.admin.channels.source import CHANGE_SOURCE
+from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
 from kingbus.admin.service.sql import SqlAdministration
-from kingbus.admin.users.changes import CHANGE_USERS
+from kingbus.admin.users.changes import CHANGE_USERS_PATH
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import (
     MemberAttributes,
@@ -25,11 +31,11 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.retention.purger import SeenReplica
 from kingbus.security.requirement import NONE, Requirement
-from kingbus.security.secrets import SOURCE_PASSWORD
+from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE
 from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
 from kingbus.sql.administration import SourceChange
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import Pair
 
@@ -75,7 +81,7 @@ class Rig:
     @property
     def password(self) -> str:
         assert self.pair.secret is not None
-        return self.pair.secret.open(self.source.password, SOURCE_PASSWORD)
+        return self.pair.secret.open(self.source.password, SOURCE_PASSWORD_PURPOSE)
 
     async def change(self, action: UserAction, *names: str, **more: Any) -> list[str]:
         passwords = more.pop("passwords", [None] * len(names))
@@ -278,7 +284,7 @@ async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1
     await rig.follower.purge(to="binlog.000002", before=None)
     await rig.follower.purge(to="", before=0.0)
     assert rig.pair.n1.purger.asked == ["binlog.000002", 0.0]
-    need = Need(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
+    need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
     rig.pair.n1.purger.lost = [SeenReplica(need=need, bytes_left=9, seconds_left=None)]
     ((_, note),) = await rig.follower.purge(to="binlog.000002", before=None)
     assert note == "replica db7 3e11 needs purged files and is cut off"
@@ -357,7 +363,7 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
     password = rig.state.users["a\x0010.1.%"].sha2_verifier
     free = replace(here, password=None)
     await rig.follower.change_users(UserStatement(action="password", users=(free,), require=NONE))
-    found = stored_user(rig.state.users["a\x0010.1.%"])
+    found = user_from_stored_record(rig.state.users["a\x0010.1.%"])
     assert (found.require, found.verifier.sha2) == (NONE, password)
     code, message = await refused(
         rig.follower.change_users(
@@ -464,19 +470,19 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
 async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
     """Then it needs no full login first. An older leader makes the user without."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
-    assert stored_user(rig.state.users["ann"]).fast_digest is not None
+    assert user_from_stored_record(rig.state.users["ann"]).fast_digest is not None
 
     known = rig.pair.n1.operations.forwarding.known
-    now = known["PUT", CHANGE_USERS]
+    now = known["PUT", CHANGE_USERS_PATH]
 
     async def before(by: object, request: ChangeUsers) -> object:
         if any("sha2_digest" in user.model_fields_set for user in request.users):
             raise BadRequestError("users.0.sha2_digest is not known")
         return await now.perform(by, request)
 
-    known["PUT", CHANGE_USERS] = replace(now, perform=before)
+    known["PUT", CHANGE_USERS_PATH] = replace(now, perform=before)
     await rig.change("create", "bea", passwords=["long-enough-7"])
-    assert stored_user(rig.state.users["bea"]).fast_digest is None
+    assert user_from_stored_record(rig.state.users["bea"]).fast_digest is None
 
 
 async def test_if_exists_and_if_not_exists_skip_users_and_name_them(rig: Rig) -> None:
@@ -548,7 +554,7 @@ async def test_statements_fail_with_error_1105_if_the_leader_is_too_old(
     """It knows no users and no orders of SQL: that is said, and is not taken for a user that is not
     there, nor for one that is dropped by now."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
-    for path in (CHANGE_USERS, CHANGE_SOURCE):
+    for path in (CHANGE_USERS_PATH, CHANGE_SOURCE_PATH):
         rig.pair.n1.operations.forwarding.known.pop(("PUT", path))
     orders = [
         lambda: rig.change("create", "bea", passwords=["x"]),

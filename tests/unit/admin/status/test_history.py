@@ -1,12 +1,18 @@
 """The samples behind the page's charts."""
 
-from kingbus.admin.status.history import STEP_SECONDS, STEPS, Sample, Samples, bytes_after
+from kingbus.admin.status.history import (
+    KEPT_SAMPLE_COUNT,
+    SAMPLE_INTERVAL_SECONDS,
+    Sample,
+    Samples,
+    count_binlog_bytes_after,
+)
 from kingbus.pb.record_pb2 import FileRow
 
 
 def test_metric_samples_from_members_are_merged_using_the_largest_lag() -> None:
     """Rates are not added up, the largest lag counts, and what nobody knows is a gap."""
-    own, other, now = Samples(), Samples(), 1003 * STEP_SECONDS
+    own, other, now = Samples(), Samples(), 1003 * SAMPLE_INTERVAL_SECONDS
     own.add({1000: Sample(10, None, 2), 1001: Sample(None, None, 7)}, now)
     other.add({1000: Sample(11, 0, 5), 1001: Sample(12, 1, None)}, now)
     for _ in range(2):
@@ -17,13 +23,13 @@ def test_metric_samples_from_members_are_merged_using_the_largest_lag() -> None:
 def test_metric_history_drops_expired_and_future_samples() -> None:
     """Nor what a member with a wrong clock puts into the future."""
     samples = Samples()
-    samples.add(dict.fromkeys(range(2000), Sample(1)), 1000 * STEP_SECONDS)
-    assert sorted(samples.steps) == list(range(1000 - STEPS, 1001))
+    samples.add(dict.fromkeys(range(2000), Sample(1)), 1000 * SAMPLE_INTERVAL_SECONDS)
+    assert sorted(samples.steps) == list(range(1000 - KEPT_SAMPLE_COUNT, 1001))
 
 
 def test_throughput_byte_count_spans_binlog_file_boundaries() -> None:
     files = [FileRow(ordinal=each, start_position=4, end_position=104) for each in (7, 8, 9)]
-    assert bytes_after(files, 9, 104) == 0
-    assert bytes_after(files, 8, 54) == 150
-    assert bytes_after(files, 6, 54) == 300, "that file is purged"
-    assert bytes_after(files, 9, 500) == 0, "the file was cut back"
+    assert count_binlog_bytes_after(files, 9, 104) == 0
+    assert count_binlog_bytes_after(files, 8, 54) == 150
+    assert count_binlog_bytes_after(files, 6, 54) == 300, "that file is purged"
+    assert count_binlog_bytes_after(files, 9, 500) == 0, "the file was cut back"

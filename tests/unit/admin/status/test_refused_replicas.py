@@ -2,10 +2,10 @@
 
 import pytest
 
-from kingbus.admin.status.refused_replicas import refusal_problems
+from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import ADDRESSES_MAX, Attempt, Attempts
-from kingbus.state.retention import Need
+from kingbus.replicas.attempts import REMEMBERED_ADDRESSES_MAX, AttachAttempts, Attempt
+from kingbus.state.retention import ReplicaRetentionNeed
 
 HERE = "10.0.0.4"
 WARNED = {"n1": Problem(code="replicas-login", text=f"replicas cannot log in from {HERE}")}
@@ -21,7 +21,7 @@ def test_a_refusal_warning_ends_when_the_replica_connects_to_any_member(
         "n1": [Attempt(HERE, 10, is_refused=True)],
         "n2": [Attempt(address, ago, is_refused=False)],
     }
-    assert refusal_problems(attempts, [], has_replicas=True) == warned
+    assert refused_login_problems(attempts, [], has_replicas=True) == warned
 
 
 @pytest.mark.parametrize(
@@ -36,14 +36,14 @@ def test_a_refusal_warning_ends_when_the_replica_connects_to_any_member(
 def test_a_refused_replica_that_stopped_retrying_is_reported_while_still_absent(
     host: str, away_for: float, has_replicas: bool, warned: dict[str, Problem]
 ) -> None:
-    away = [Need(replica="a", index=1, seen_seconds_ago=away_for, host=host)]
+    away = [ReplicaRetentionNeed(replica="a", index=1, seen_seconds_ago=away_for, host=host)]
     attempts = {"n1": [Attempt(HERE, 3600, is_refused=True)]}
-    assert refusal_problems(attempts, away, has_replicas=has_replicas) == warned
+    assert refused_login_problems(attempts, away, has_replicas=has_replicas) == warned
 
 
 def test_the_number_of_tracked_refused_addresses_is_limited() -> None:
-    attempts = Attempts()
-    for number in range(2 * ADDRESSES_MAX):
+    attempts = AttachAttempts()
+    for number in range(2 * REMEMBERED_ADDRESSES_MAX):
         attempts.note(f"fd00::{number:x}", is_refused=True, now=0)
-    warned = refusal_problems({"n1": attempts.all(1)}, [], has_replicas=False)
-    assert warned["n1"].text.endswith(f"fd00::404 and {ADDRESSES_MAX - 5:,} more")
+    warned = refused_login_problems({"n1": attempts.all(1)}, [], has_replicas=False)
+    assert warned["n1"].text.endswith(f"fd00::404 and {REMEMBERED_ADDRESSES_MAX - 5:,} more")

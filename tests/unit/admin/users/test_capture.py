@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from kingbus.accounts.users import new_user, stored_user
+from kingbus.accounts.users import new_user, user_from_stored_record
 from kingbus.admin.api.schema import ChangeUsers
 from kingbus.admin.users.capture import reencrypt_passwords
-from kingbus.admin.users.plan import plan_users, users_at
+from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
-from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret
-from kingbus.state.command import CAPTURE_VERSION, WILDCARDS_VERSION, encode
+from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret
+from kingbus.state.command import TABLE_WILDCARDS_VERSION, USER_TABLE_FILTER_VERSION, encode
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -43,11 +43,11 @@ async def test_user_options_change_independently_and_query_password_is_never_sho
         reply = await browser.data("PUT", "/users", {"name": "cdc", **change})
         assert (reply["tables"], reply["queries_as"]) == (tables, "reader")
         stored = pair.shared.state.users["cdc"]
-        assert pair.secret.open(stored.queries.password, QUERIES_PASSWORD) == password
+        assert pair.secret.open(stored.queries.password, QUERIES_PASSWORD_PURPOSE) == password
         shown = [reply, await browser.data("GET", "/users"), await browser.data("GET", "/audit")]
         assert SECRET not in json.dumps(shown) + str(stored)
     await browser.data("PUT", "/users", {"name": "cdc", "no_queries": True})
-    assert stored_user(pair.shared.state.users["cdc"]).queries is None
+    assert user_from_stored_record(pair.shared.state.users["cdc"]).queries is None
 
 
 async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> None:
@@ -75,18 +75,18 @@ async def test_table_filter_and_query_account_survive_grants_config_users_and_ke
 ):
     pair, _ = await with_cdc()
     state, new = pair.shared.state, ClusterSecret.generate()
-    cdc = stored_user(state.users["cdc"])
+    cdc = user_from_stored_record(state.users["cdc"])
     grant = {"action": "grant", "users": [{"name": "cdc"}], "rights": ["monitor"]}
-    changes = plan_users(state, ChangeUsers.model_validate(grant)).changes
+    changes = plan_user_changes(state, ChangeUsers.model_validate(grant)).changes
     assert changes is not None
-    granted = stored_user(changes.users[0])
+    granted = user_from_stored_record(changes.users[0])
     assert (granted.tables, granted.queries) == (cdc.tables, cdc.queries)
-    assert users_at(state.users, [new_user("cdc", "configured")], 0) == [cdc]
+    assert list_users_for_listener(state.users, [new_user("cdc", "configured")], 0) == [cdc]
 
     assert pair.secret is not None
     (sealed,) = reencrypt_passwords(state.users.values(), new.with_other_key(pair.secret))
-    assert new.open(sealed.queries.password, QUERIES_PASSWORD) == SECRET
-    assert stored_user(sealed) == cdc, "sessions go on"
+    assert new.open(sealed.queries.password, QUERIES_PASSWORD_PURPOSE) == SECRET
+    assert user_from_stored_record(sealed) == cdc, "sessions go on"
 
 
 @pytest.mark.parametrize("option", [{"tables": "a.*"}, QUERIES])
@@ -94,7 +94,9 @@ async def test_capture_options_are_refused_while_a_member_is_too_old(
     option: dict[str, str],
 ) -> None:
     pair = Pair()
-    older = MemberAttributes(member_id=pair.n2.node.id, command_version=CAPTURE_VERSION - 1)
+    older = MemberAttributes(
+        member_id=pair.n2.node.id, command_version=USER_TABLE_FILTER_VERSION - 1
+    )
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     body = {"name": "cdc", "role": "replication", **option}
     assert "later version" in (await Browser(pair.n1).refused("POST", "/users", body))[1]
@@ -107,7 +109,7 @@ async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_supp
 ) -> None:
     pair = Pair()
     browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication"}
-    older = MemberAttributes(member_id=pair.n2.node.id, command_version=WILDCARDS_VERSION - 1)
+    older = MemberAttributes(member_id=pair.n2.node.id, command_version=TABLE_WILDCARDS_VERSION - 1)
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     assert (
         "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]

@@ -11,7 +11,7 @@ from kingbus.admin.api.errors import BadRequestError, status_of
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.schema import ChangeUser, ChangeUsers, CreateUser
 from kingbus.admin.common.operation import Call
-from kingbus.admin.users.changes import CHANGE_USERS, STORE_USER
+from kingbus.admin.users.changes import CHANGE_USERS_PATH, LEGACY_STORE_USER_PATH
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import User
 from tests.support.admin.fakes import Pair
@@ -21,14 +21,14 @@ async def test_a_user_change_is_sent_to_an_older_leader_in_several_steps() -> No
     """It does not know `only_rights`."""
     pair = Pair()
     known = pair.n1.operations.forwarding.known
-    now = known["PUT", CHANGE_USERS]
+    now = known["PUT", CHANGE_USERS_PATH]
 
     async def before(by: Any, request: ChangeUsers) -> object:
         if "only_rights" in request.model_fields_set:
             raise BadRequestError("only_rights is not known")
         return await now.perform(by, request)
 
-    known["PUT", CHANGE_USERS] = replace(now, perform=before)
+    known["PUT", CHANGE_USERS_PATH] = replace(now, perform=before)
     users = pair.n2.operations.users
     call = Call(caller=ADMIN_TOKEN, host=None, action="", body=b"")
     made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"), call)
@@ -44,13 +44,13 @@ async def test_user_changes_forwarded_by_an_older_member_are_applied() -> None:
     forward = pair.n2.operations.forward
     user = new_user("ana", "old", ("admin",))
     for _ in range(2):
-        await forward("POST", STORE_USER, packed(user))
+        await forward("POST", LEGACY_STORE_USER_PATH, packed(user))
         assert pair.shared.state.users["ana"] == user
-    await forward("PUT", STORE_USER, packed(new_user("ana", "new", ())))
+    await forward("PUT", LEGACY_STORE_USER_PATH, packed(new_user("ana", "new", ())))
     assert list(pair.shared.state.users["ana"].rights) == ["admin"]
-    await forward("PUT", STORE_USER, packed(User(name="ana", rights=["monitor"])))
+    await forward("PUT", LEGACY_STORE_USER_PATH, packed(User(name="ana", rights=["monitor"])))
     stored = pair.shared.state.users["ana"]
     assert (list(stored.rights), has_password(stored, "new")) == (["monitor"], True)
     with pytest.raises(KingbusError) as refused:
-        await forward("POST", STORE_USER, packed(user))
+        await forward("POST", LEGACY_STORE_USER_PATH, packed(user))
     assert status_of(refused.value) == 409

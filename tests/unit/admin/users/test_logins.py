@@ -6,7 +6,7 @@ from kingbus.accounts.users import new_user
 from kingbus.admin.users.logins import Logins
 from kingbus.pb.command_pb2 import TlsRequirement, User
 from kingbus.security.requirement import ConnectionTls
-from kingbus.state.accounts import key_of
+from kingbus.state.accounts import get_user_account_key
 
 
 def account(host: str, right: str, require: str = "") -> User:
@@ -31,7 +31,7 @@ async def test_logins_are_restricted_by_host_and_tls_requirement(
 ) -> None:
     """The most specific host decides."""
     users = [account("10.1.%", "operate"), account("10.2.0.0/16", "admin", "ANY")]
-    stored = {key_of(user): user for user in users}
+    stored = {get_user_account_key(user): user for user in users}
     logins = Logins(users=lambda: stored, listener=lambda: None, channels=dict)
     assert logins.knows("ana")
     client = ConnectionTls(protocol="TLSv1.3" if is_secure else "")
@@ -45,7 +45,9 @@ async def test_client_certificate_replaces_the_password_unless_the_account_requi
 ) -> None:
     """Unless the account requires a certificate: then it needs both, as in MySQL."""
     user = account("10.1.%", "operate", require)
-    logins = Logins(users=lambda: {key_of(user): user}, listener=lambda: None, channels=dict)
+    logins = Logins(
+        users=lambda: {get_user_account_key(user): user}, listener=lambda: None, channels=dict
+    )
     client = ConnectionTls(protocol="TLSv1.3", name="ana", is_verified=True)
     assert (logins.certified(client, host="10.1.0.7") is not None) == is_enough
     assert logins.certified(client, host="10.2.0.7") is None
@@ -61,9 +63,11 @@ def test_only_permitted_accounts_can_use_the_api_with_a_certificate(
 ) -> None:
     """Replicas do not: nobody is asked for a certificate because of theirs."""
     user = account("10.1.%", right, require)
-    logins = Logins(users=lambda: {key_of(user): user}, listener=lambda: None, channels=dict)
-    assert logins.accept_certificates(["eve", "ana"]) == may_be
-    assert not logins.accept_certificates(["eve"])
+    logins = Logins(
+        users=lambda: {get_user_account_key(user): user}, listener=lambda: None, channels=dict
+    )
+    assert logins.accepts_any_certificate_name(["eve", "ana"]) == may_be
+    assert not logins.accepts_any_certificate_name(["eve"])
 
 
 @pytest.mark.parametrize("native", [True, False])
@@ -71,7 +75,7 @@ async def test_login_accepts_both_the_current_and_the_retained_password(native: 
     """As at the SQL prompt after RETAIN CURRENT PASSWORD; `native` has digests for fast logins."""
     user = new_user("ana", "new", ("operate",), native=native)
     user.retained.CopyFrom(new_user("ana", "old", (), native=native))
-    stored = {key_of(user): user}
+    stored = {get_user_account_key(user): user}
     logins = Logins(users=lambda: stored, listener=lambda: None, channels=dict)
     for password, is_right in (("new", True), ("old", True), ("older", False), ("old", True)):
         found = await logins.check("ana", password, host="10.1.0.7")

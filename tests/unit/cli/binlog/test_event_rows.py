@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.header import FILE_MAGIC
-from kingbus.cli.binlog.event_rows import READ_BYTES, decode_rows
+from kingbus.cli.binlog.event_rows import READ_BUFFER_BYTES, decode_rows
 from tests.support.binlog.row_events import QUERY, WRITE, event, row, rows_event, table_map
 
 
 @pytest.mark.parametrize("crc", [True, False])
-@pytest.mark.parametrize("first_bytes", [10, 5000, 2 * READ_BYTES])
+@pytest.mark.parametrize("first_bytes", [10, 5000, 2 * READ_BUFFER_BYTES])
 def test_rows_are_decoded_even_if_the_start_of_the_file_is_not_stored(
     crc: bool, first_bytes: int
 ) -> None:

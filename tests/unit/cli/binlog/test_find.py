@@ -13,7 +13,7 @@ from kingbus.cli.main import invoke
 from kingbus.relay import walk
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.search import question, search
-from kingbus.search.limits import not_received
+from kingbus.search.limits import explain_receiver_lag
 from tests.support.admin.running_api import RunningApi
 from tests.support.archived_node import ArchivedNode
 from tests.support.changes import START, change, prepare, run
@@ -160,7 +160,7 @@ def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
 ) -> None:
     receiver = {"status": "running", "mysql_addr": "db:3306", "seconds_behind_source": 0}
     receiver |= {"received_until": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
-    told = not_received(receiver | status, until=until, now=START + 1)
+    told = explain_receiver_lag(receiver | status, until=until, now=START + 1)
     assert why in told
     assert bool(told) == bool(why)
 
@@ -306,7 +306,7 @@ def test_search_is_cancelled_when_the_client_disconnects(
         return answer if answer.status_code == 200 else None
 
     answer = wait_for(answered, what="a search that is not refused")
-    assert answer.headers["content-type"] == find_routes.MEDIA_TYPE
+    assert answer.headers["content-type"] == find_routes.NDJSON_MEDIA_TYPE
     assert json.loads(answer.text.splitlines()[-1]) == {
         "message": "success",
         "is_cut": False,

@@ -11,7 +11,7 @@ from kingbus.cli.binlog.commands import _warn_of_cut_off_replicas, kept_note
 from kingbus.cli.common.connection import client
 from kingbus.cli.main import invoke
 from kingbus.retention.purger import SeenReplica
-from kingbus.state.retention import Need
+from kingbus.state.retention import ReplicaRetentionNeed
 from tests.support.admin.running_api import RunningApi
 
 PURGE = ["binlog", "purge", "--to", "binlog.000002"]
@@ -19,7 +19,7 @@ PURGE = ["binlog", "purge", "--to", "binlog.000002"]
 
 @pytest.fixture
 def api_with_loss(api: RunningApi) -> RunningApi:
-    need = Need(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
+    need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
     api.pair.n1.purger.held = {"binlog.000002"}
     api.pair.n1.purger.lost = [SeenReplica(need=need, bytes_left=9, seconds_left=None)]
     return api

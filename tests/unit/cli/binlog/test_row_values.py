@@ -65,7 +65,7 @@ def test_damaged_json_is_an_error(data):
     ],
 )
 def test_character_sets_of_both_kinds_of_server(collation, codec):
-    assert charsets.codec_of(collation) == codec
+    assert charsets.codec_for_collation(collation) == codec
 
 
 def test_invalid_bytes_are_not_decoded_as_text():

@@ -12,7 +12,7 @@ from cryptography.x509.oid import NameOID
 from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command
 from kingbus.security.authority import Authority, Identity
-from kingbus.security.certificate_files import read_pair
+from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import ConnectionTls
 from kingbus.security.revocations import Revocations
 from tests.support.admin.running_api import RunningApi
@@ -33,7 +33,7 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
     assert invoke([*issued, "--ttl", "30d"]) == 0
     assert "/CN=replica-1" in capsys.readouterr().out
     assert file.stat().st_mode & 0o777 == 0o600
-    (made,) = read_pair(file, file).chain
+    (made,) = read_certificate_and_key(file, file).chain
     assert made.not_valid_after_utc - datetime.now(UTC) < timedelta(days=30)
     signer = x509.load_pem_x509_certificate(Authority.of(api.pair.secret).certificate().encode())
     made.verify_directly_issued_by(signer)
@@ -41,7 +41,7 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
 
     assert invoke(issued) == 2
     assert f"--to {file}: File exists" in capsys.readouterr().err
-    assert read_pair(file, file).chain == (made,)
+    assert read_certificate_and_key(file, file).chain == (made,)
 
 
 def test_ca_issue_creates_a_valid_certificate_for_a_previously_revoked_name(
@@ -52,7 +52,7 @@ def test_ca_issue_creates_a_valid_certificate_for_a_previously_revoked_name(
     for number in range(2):
         file = tmp_path / f"{number}.pem"
         assert invoke(["ca", "issue", "app", "--to", str(file)]) == 0
-        (made,) = read_pair(file, file).chain
+        (made,) = read_certificate_and_key(file, file).chain
         begins = made.not_valid_before_utc
         assert begins < datetime.now(UTC)
         issuer = f"/CN={made.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value}"

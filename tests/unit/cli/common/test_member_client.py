@@ -204,7 +204,7 @@ def test_client_falls_back_to_a_member_that_joined_after_the_login() -> None:
 def test_node_joining_from_this_machine_is_added_to_the_saved_login() -> None:
     with silent(hangs=False) as first, member() as (joined, received):
         admin = log_in(first)
-        logins.note_member(first, joined)
+        logins.add_member_url_to_login(first, joined)
         change(admin)
     assert received == ["POST"]
 

@@ -10,14 +10,14 @@ import pytest
 
 from kingbus.admin.status import cluster_status
 from kingbus.cli.main import invoke
-from kingbus.daemon.measures import WRITES_MIN, write_seconds
-from kingbus.health.checks.appliers import applying, rows_from_relay
+from kingbus.daemon.measures import LATENCY_WRITES_MIN, write_seconds
+from kingbus.health.checks.appliers import applying, select_channels_from_relay
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import EXIT_CODES, worst_of
-from kingbus.health.member_warnings import STALL_SECONDS, stalled_disk
-from kingbus.health.verdict import verdict_of
+from kingbus.health.checks.finding import EXIT_CODES, worst_finding_level
+from kingbus.health.member_warnings import DISK_STALL_WARNING_SECONDS, warn_if_disk_stalls
+from kingbus.health.verdict import derive_cluster_verdict
 from kingbus.pb.command_pb2 import ServerConfig
-from kingbus.problems import RESERVE_FULL
+from kingbus.problems import RESERVE_FULL_TEXT
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.retention import reserve_warning
 from tests.support.admin.running_api import RunningApi
@@ -64,7 +64,7 @@ def mixed(facts: Facts) -> None:
 
 def reserve_full(facts: Facts) -> None:
     """As a node says it: at the receiver and among the warnings."""
-    source(status="error", error=RESERVE_FULL)(facts)
+    source(status="error", error=RESERVE_FULL_TEXT)(facts)
     warns("reserve-data-size is used up: the receiver is paused")(facts)
 
 
@@ -160,10 +160,10 @@ def test_each_fault_produces_its_findings_and_exit_code(
     fault(facts)
     findings = find_problems(facts, NOW)
     assert [each.code for each in findings] == found
-    assert EXIT_CODES[worst_of(findings)] == code
+    assert EXIT_CODES[worst_finding_level(findings)] == code
     assert not about or findings[0].subject == about
     assert all(each.action and "`" not in each.action for each in findings)
-    verdict = verdict_of(facts["cluster"], findings)
+    verdict = derive_cluster_verdict(facts["cluster"], findings)
     assert verdict.exit_code or not any(each.is_broken for each in findings)
     assert verdict.exit_code <= code
 
@@ -287,8 +287,8 @@ def test_applier_problems_of_a_replica_are_reported_but_an_intended_delay_is_not
 def test_doctor_ignores_replication_channels_that_do_not_use_the_relay(healthy: Facts) -> None:
     """Only the row whose source is the relay; all, if it cannot be told."""
     rows = [row(Source_UUID="other"), row(Source_UUID=healthy["source"]["syncer_uuid"].upper())]
-    assert rows_from_relay(rows, healthy) == rows[1:]
-    assert rows_from_relay(rows[:1], healthy) == rows[:1]
+    assert select_channels_from_relay(rows, healthy) == rows[1:]
+    assert select_channels_from_relay(rows[:1], healthy) == rows[:1]
 
 
 # What members measure ----------------------------------------------------------------------------
@@ -304,7 +304,7 @@ def looks(*counts: tuple[int, int, int]) -> Iterator[dict[float, int]]:
     ("counts", "seconds"),
     [
         ([], None),
-        ([(0, 0, 0), (WRITES_MIN - 1,) * 3], None),
+        ([(0, 0, 0), (LATENCY_WRITES_MIN - 1,) * 3], None),
         ([(0, 0, 0), (100, 100, 100)], 0.01),
         ([(0, 0, 0), (98, 100, 100)], 1.0),
         ([(0, 100, 100), (100, 200, 200)], 0.01),
@@ -346,7 +346,7 @@ def test_replicas_on_the_same_host_are_distinguished_by_uuid(healthy: Facts) -> 
         (f"{NO_LOGIN} from 10.0.0.4", True, "DEGRADED replicas cannot log in to n1"),
         (f"{NO_LOGIN} from 10.0.0.4", False, "OK "),
         ("the disk is full: it has no room", False, "DEGRADED the disk is full on n1"),
-        (stalled_disk(STALL_SECONDS), False, "DEGRADED the disk stalls on n1"),
+        (warn_if_disk_stalls(DISK_STALL_WARNING_SECONDS), False, "DEGRADED the disk stalls on n1"),
         (NO_REDUNDANCY, False, f"DEGRADED n1: {NO_REDUNDANCY}"),
         (EXPIRED, False, f"DEGRADED n1: {EXPIRED}"),
     ],
@@ -358,7 +358,7 @@ def test_member_warnings_appear_in_the_verdict(
     warns(warning)(facts)
     if is_away:
         away(None)(facts)
-    verdict = verdict_of(facts["cluster"], find_problems(facts, NOW))
+    verdict = derive_cluster_verdict(facts["cluster"], find_problems(facts, NOW))
     assert str(verdict).startswith(said)
 
 
@@ -396,5 +396,5 @@ def test_missing_listeners_are_a_fault_only_if_disconnected_replicas_are_known(
     away(None)(facts)
     broken = [each.code for each in find_problems(facts, NOW) if each.is_broken]
     assert broken == ["listener-stopped"] * 3
-    verdict = verdict_of(facts["cluster"], find_problems(facts, NOW))
+    verdict = derive_cluster_verdict(facts["cluster"], find_problems(facts, NOW))
     assert str(verdict) == "DEGRADED no member listens for replicas"

@@ -7,7 +7,7 @@ import pytest
 from kingbus.cli.binlog.file_sources import DirectoryFiles
 from kingbus.cli.main import invoke
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import AtRest, RestKey
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.errors import SealedLogError
 from tests.support.lost_majority import Machine
 
@@ -25,7 +25,9 @@ def secret(tmp_path: Path) -> ClusterSecret:
 @pytest.fixture
 def machine(tmp_path: Path, secret: ClusterSecret) -> Machine:
     """A stopped member whose log is sealed."""
-    return Machine(tmp_path / "data", real=True, form=AtRest(key=RestKey.of(secret)))
+    return Machine(
+        tmp_path / "data", real=True, form=LogEncodingSettings(key=LogEncryptionKey.of(secret))
+    )
 
 
 def names(machine: Machine) -> list[str]:

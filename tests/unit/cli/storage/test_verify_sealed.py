@@ -8,7 +8,7 @@ import pytest
 from kingbus.cli.main import invoke
 from kingbus.raft.types import Entry, EntryType
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import AtRest, RestKey
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore, LogWrite
 
@@ -27,7 +27,7 @@ def test_verify_decrypts_entries_with_the_right_key_and_counts_them_without_it(
             directory.log_path,
             segment_bytes=64 << 10,
             reserve_bytes=1 << 20,
-            at_rest=AtRest(level=1, key=RestKey.of(secret)),
+            at_rest=LogEncodingSettings(level=1, key=LogEncryptionKey.of(secret)),
         )
         entries = [Entry(1, index, EntryType.NORMAL, TEXT) for index in (1, 2, 3)]
         log.write(LogWrite(entries=entries))

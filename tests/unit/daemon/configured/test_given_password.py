@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import SourceRefusedError, UnavailableError
-from kingbus.daemon.configured.given_password import GivenPassword
+from kingbus.daemon.configured.given_password import ConfiguredPassword
 from kingbus.daemon.configured.password_memory import PasswordMemory
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import Secret
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import PASSWORDS_FILE
+from kingbus.storage.layout import PASSWORD_DIGESTS_FILE
 
 
 class Log:
@@ -46,11 +46,11 @@ class Node:
     def __init__(self, directory: DataDirectory) -> None:
         self.directory = directory
         self.log = Log()
-        self.given: GivenPassword
+        self.given: ConfiguredPassword
 
     async def start(self, text: str, *, counts_first: bool = False) -> str:
         """Start with this text in the file; what is told afterwards."""
-        self.given = GivenPassword(
+        self.given = ConfiguredPassword(
             "source",
             stored=self.log,
             memory=PasswordMemory(self.directory),
@@ -97,8 +97,8 @@ async def test_a_changed_password_file_is_applied_only_once(node: Node) -> None:
     assert await node.start("four") == ""
     assert node.log.text == "four"
     for secret in (b"one", b"two", b"three", b"four"):
-        assert secret not in (node.directory.path / PASSWORDS_FILE).read_bytes()
-    assert (node.directory.path / PASSWORDS_FILE).stat().st_mode & 0o777 == 0o600
+        assert secret not in (node.directory.path / PASSWORD_DIGESTS_FILE).read_bytes()
+    assert (node.directory.path / PASSWORD_DIGESTS_FILE).stat().st_mode & 0o777 == 0o600
 
 
 async def test_a_password_file_seen_for_the_first_time_does_not_override_the_stored_password(
@@ -110,9 +110,9 @@ async def test_a_password_file_seen_for_the_first_time_does_not_override_the_sto
     assert await node.start("new file") == ""
     assert node.log.text == "new file"
 
-    (node.directory.path / PASSWORDS_FILE).write_text("damaged")
+    (node.directory.path / PASSWORD_DIGESTS_FILE).write_text("damaged")
     assert "which has precedence" in await node.start("file")
-    (node.directory.path / PASSWORDS_FILE).unlink()
+    (node.directory.path / PASSWORD_DIGESTS_FILE).unlink()
     assert await node.start("argument", counts_first=True) == ""
     assert node.log.text == "argument"
 

@@ -8,7 +8,12 @@ from trio.testing import MockClock
 
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.download import READ_SECONDS_MAX
-from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, QUIET_READS_MIN, READS_MAX, ReadAhead
+from kingbus.daemon.copy.read_ahead import (
+    BUFFERED_READS_MAX,
+    QUIET_READS_MIN,
+    READS_IN_FLIGHT_MAX,
+    ReadAhead,
+)
 from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.staging import MissingRange
 
@@ -68,8 +73,8 @@ class LinkedFiles:
 @pytest.mark.parametrize(
     ("round_trip", "state", "expected"),
     [
-        pytest.param(FAR, calls.BUSY, READS_MAX, id="far, with commits"),
-        pytest.param(FAR, calls.QUIET, READS_MAX, id="far, without commits"),
+        pytest.param(FAR, calls.BUSY, READS_IN_FLIGHT_MAX, id="far, with commits"),
+        pytest.param(FAR, calls.QUIET, READS_IN_FLIGHT_MAX, id="far, without commits"),
         pytest.param(0.019, calls.BUSY, 4, id="in the next town, with commits"),
         pytest.param(0.009, calls.BUSY, 1, id="near but loaded, with commits"),
         pytest.param(NEAR, calls.BUSY, 1, id="near, with commits"),
@@ -90,7 +95,7 @@ async def test_small_files_are_fetched_concurrently_with_one_request_each(
 ) -> None:
     donor = LinkedFiles(FAR, count=200, size=CHUNK_BYTES - 1)
     assert await donor.copy() == donor.files
-    assert donor.most_in_flight == READS_MAX
+    assert donor.most_in_flight == READS_IN_FLIGHT_MAX
     assert len(donor.asked) == len(donor.files)
 
 
@@ -111,7 +116,9 @@ async def test_reads_on_a_low_bandwidth_link_do_not_time_out(
     assert await donor.copy() == donor.files
 
 
-@pytest.mark.parametrize(("state", "allowed"), [(calls.BUSY, 5), (calls.QUIET, READS_MAX)])
+@pytest.mark.parametrize(
+    ("state", "allowed"), [(calls.BUSY, 5), (calls.QUIET, READS_IN_FLIGHT_MAX)]
+)
 async def test_read_ahead_is_throttled_on_a_slow_link_to_protect_semi_sync_commits(
     autojump_clock: MockClock, state: bytes, allowed: int
 ) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.admin.api.token_text import TokenText, new_secret
-from kingbus.admin.members.join_tokens import CALL_METHOD
+from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
 from kingbus.daemon.startup.token_join import AdmissionError, Introduction, ask_for_admission
 from kingbus.security.authority import Authority
 from kingbus.security.secrets import ClusterSecret
@@ -24,7 +24,7 @@ async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
     authority = Authority.of(KEY)
     token = TokenText(fingerprint=authority.fingerprint, secret=new_secret())
     async with members(a=key) as (cluster, member):
-        member.transport.register(CALL_METHOD, join, strangers=True)
+        member.transport.register(JOIN_RPC_METHOD, join, strangers=True)
         told = Introduction(
             cluster_id=cluster.cluster_id,
             authority=authority.certificate() + Authority.of(OTHER_KEY).certificate(),
@@ -55,7 +55,7 @@ async def test_join_request_is_retried_after_a_broken_connection() -> None:
             return b'{"status": 409, "body": {"message": "full"}}'
 
         member.transport._security.accept = breaks_twice
-        member.transport.register(CALL_METHOD, join, strangers=True)
+        member.transport.register(JOIN_RPC_METHOD, join, strangers=True)
         told = Introduction(
             cluster_id=cluster.cluster_id,
             authority=authority.certificate(),

@@ -16,7 +16,7 @@ from kingbus.security.certificate_files import (
     Authorities,
     CertificatePair,
     read_authorities,
-    read_pair,
+    read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.security.revocations import Revocations
@@ -90,20 +90,25 @@ async def test_configured_listener_certificate_overrides_the_cluster_certificate
 ) -> None:
     """It stays when the cluster has one, until its files are replaced."""
     files = issue(tmp_path)
-    kept = ReloadedFiles("tls.server", files, partial(read_pair, *files), CertificatePair.outdated)
+    kept = ReloadedFiles(
+        "tls.server", files, partial(read_certificate_and_key, *files), CertificatePair.outdated
+    )
     listener = Listener()
     tls = tls_of(ServerTls(), Credentials(server_pair=kept), listener)
     configured = tls.context
     await tls.show(MADE)
     await tls.refresh()
-    assert (tls.context, tls.fingerprint) == (configured, read_pair(*files).fingerprint)
+    assert (tls.context, tls.fingerprint) == (
+        configured,
+        read_certificate_and_key(*files).fingerprint,
+    )
     assert listener.ssl_context is None, "it was given when the listener was made"
 
     issue(tmp_path)
     await tls.refresh()
     assert tls.context is not configured
     assert (listener.ssl_context, listener.fingerprint) == (tls.context, tls.fingerprint)
-    assert tls.fingerprint == read_pair(*files).fingerprint
+    assert tls.fingerprint == read_certificate_and_key(*files).fingerprint
     (state,) = tls.states()
     assert (state.file, state.problem) == (str(files[0]), "")
 

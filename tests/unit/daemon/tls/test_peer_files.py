@@ -10,12 +10,12 @@ import trio
 from kingbus.daemon.tls.peer_tls import PeerFiles
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER, Authority, Identity
+from kingbus.security.authority import MEMBER_ROLE, Authority, Identity
 from kingbus.security.certificate_files import (
     Authorities,
     CertificatePair,
     read_authorities,
-    read_pair,
+    read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.threads import Threads
@@ -48,7 +48,10 @@ def files_of(directory, *, host="127.0.0.1", trusted=OTHER_AUTHORITY):
     ca = authority_file(directory, trusted)
     return PeerFiles(
         pair=ReloadedFiles(
-            "tls.peer", (cert, key), lambda: read_pair(cert, key), CertificatePair.outdated
+            "tls.peer",
+            (cert, key),
+            lambda: read_certificate_and_key(cert, key),
+            CertificatePair.outdated,
         ),
         authorities=ReloadedFiles(
             "tls.peer.ca", (ca,), lambda: read_authorities(ca), Authorities.outdated
@@ -133,7 +136,7 @@ async def test_only_peers_with_a_member_certificate_receive_the_membership_proof
         if shown == "a client's":
             context.load_cert_chain(issue_to_client(tmp_path, authority=authority))
         elif shown == "a member's":
-            own = Identity(cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER)
+            own = Identity(cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER_ROLE)
             made, file = authority.issue(own, datetime.now(UTC)), tmp_path / "b.pem"
             file.write_text(made.key.reveal() + made.certificate)
             context.load_cert_chain(file)

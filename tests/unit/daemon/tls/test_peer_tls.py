@@ -14,7 +14,7 @@ from kingbus.daemon.tls import peer_tls
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.node.dial_back import answer_dial_back, dial_back
-from kingbus.security.authority import MEMBER, Authority, Identity, Trust
+from kingbus.security.authority import MEMBER_ROLE, Authority, Identity, Trust
 from kingbus.security.certificate_files import load_pem
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import accept_tls, open_listener
@@ -48,7 +48,7 @@ async def test_a_cluster_key_received_after_startup_is_used_for_later_calls():
             await a.transport.call(b.id, "nothing")
 
 
-def impostor(cluster, of, *, key=KEY, role=MEMBER, cluster_id=0):
+def impostor(cluster, of, *, key=KEY, role=MEMBER_ROLE, cluster_id=0):
     """A transport that says it is this member, with a certificate that says something else."""
     certified = Identity(
         cluster_id=cluster_id or cluster.cluster_id, member_id=of.get("certified"), role=role
@@ -253,7 +253,7 @@ async def test_non_member_connections_to_the_peer_port_log_at_most_one_line(data
 async def test_unparsable_server_certificate_fails_only_that_connection(is_required):
     """Whatever answers at a member's address costs a connection at most."""
     issued = Authority.of(OTHER_KEY).issue(
-        Identity(cluster_id=1, member_id=2, role=MEMBER), datetime.now(UTC)
+        Identity(cluster_id=1, member_id=2, role=MEMBER_ROLE), datetime.now(UTC)
     )
     certificate = only_for_openssl(issued.certificate)
     context = server_context("")
@@ -288,7 +288,7 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
         await a.require()
         then = datetime.now(UTC) + timedelta(days=days)
         own = b.transport._security._identity
-        made = peer_tls._Contexts.make(own, Trust(secret=KEY), then, None)
+        made = peer_tls._PeerTlsContexts.make(own, Trust(secret=KEY), then, None)
         b.transport._security._made = replace(made, is_due=lambda _now: False)
         with pytest.raises(PeerUnreachableError, match=reason):
             await b.transport.call(a.id, "anything")

@@ -55,9 +55,9 @@ class Log:
 async def test_peer_certificates_become_required_once_every_member_has_one():
     log = Log()
     for member_id in IDS:
-        assert not log.trust.announces(IDS[0]), "somebody may not understand it"
+        assert not log.trust.should_announce_tls(IDS[0]), "somebody may not understand it"
         log.announce(member_id)
-    assert log.trust.announces(IDS[0])
+    assert log.trust.should_announce_tls(IDS[0])
     for member_id in IDS:
         await log.trust.step()
         assert not log.trust.is_required
@@ -78,7 +78,7 @@ async def test_certificates_are_not_required_while_a_member_runs_an_older_versio
     log = Log()
     for member_id in IDS:
         log.announce(member_id, version=5 if member_id == IDS[1] else 6)
-    assert not log.trust.announces(IDS[0])
+    assert not log.trust.should_announce_tls(IDS[0])
     await log.trust.step()
     assert (log.trust.is_required, len(log.trust.lacking())) == (False, 3)
 
@@ -86,8 +86,8 @@ async def test_certificates_are_not_required_while_a_member_runs_an_older_versio
 def test_a_member_keeps_announcing_its_certificate_while_another_member_is_new():
     log = Log()
     log.announce(IDS[0], peer_tls=True)
-    assert log.trust.announces(IDS[0])
-    assert not log.trust.announces(IDS[1])
+    assert log.trust.should_announce_tls(IDS[0])
+    assert not log.trust.should_announce_tls(IDS[1])
     assert set(log.trust.newcomers()) == set(IDS[1:])
 
 

@@ -155,10 +155,10 @@ def user(name: str, channel: str = "", **fields):
     ],
 )
 def test_a_created_user_never_takes_over_another_channels_account(channel, users, name):
-    assert relay_users.choose(relay_users.REPLICA, 2, channel, users) == name
+    assert relay_users.choose(relay_users.REPLICA_USER_PREFIX, 2, channel, users) == name
     assert relay_users.is_created(name, 2)
     assert not relay_users.is_created(name, 20)
 
 
 def test_the_user_of_a_long_channel_name_fits_mysqls_limit():
-    assert len(relay_users.choose(relay_users.PROMOTION, 2**32 - 1, "x" * 64, [])) <= 32
+    assert len(relay_users.choose(relay_users.PROMOTION_USER_PREFIX, 2**32 - 1, "x" * 64, [])) <= 32

@@ -5,7 +5,7 @@ from dataclasses import replace
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.guard import testimony_file, witness
 from kingbus.procedures.guard.backlog import Backlog
-from kingbus.procedures.guard.witness import SWITCHED_OFF, UNWATCHED
+from kingbus.procedures.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_UNWATCHED_REASON
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -26,33 +26,41 @@ KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 
 def test_a_notice_to_disable_semi_sync_marks_commits_unsafe_before_it_is_off():
-    seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_refusal(102)
-    assert seen.doubt(200, seconds_since_outage=5000) == SWITCHED_OFF
+    seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_connection_refused(102)
+    assert seen.doubt(200, seconds_since_outage=5000) == SEMI_SYNC_SEEN_OFF_REASON
 
 
 def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
-    assert KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).doubt(101, 0) == SWITCHED_OFF
+    assert (
+        KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).doubt(101, 0)
+        == SEMI_SYNC_SEEN_OFF_REASON
+    )
     assert KNOWN.after_poll(restarted, 101, has_notice=False).doubt(101, 0) == ""
 
 
 def test_a_source_that_was_watched_until_it_died_may_be_replaced_after_a_long_outage():
     testimony = KNOWN
     for now in range(101, 400):
-        testimony = testimony.after_refusal(now)
+        testimony = testimony.after_connection_refused(now)
     assert testimony.doubt(400, seconds_since_outage=0) == ""
 
 
 def test_unresponsive_source_is_unsafe_to_replace_only_after_a_relay_outage():
     assert KNOWN.doubt(400, seconds_since_outage=5000) == ""
-    assert KNOWN.doubt(400, seconds_since_outage=10) == UNWATCHED
-    assert KNOWN.after_refusal(390).doubt(400, seconds_since_outage=10) == UNWATCHED
+    assert KNOWN.doubt(400, seconds_since_outage=10) == SOURCE_UNWATCHED_REASON
+    assert (
+        KNOWN.after_connection_refused(390).doubt(400, seconds_since_outage=10)
+        == SOURCE_UNWATCHED_REASON
+    )
 
 
 def test_an_unobserved_period_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
     assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).doubt(400, 0) == ""
-    assert KNOWN.after_poll(restarted, 399, has_notice=False).doubt(400, 0) == UNWATCHED
+    assert (
+        KNOWN.after_poll(restarted, 399, has_notice=False).doubt(400, 0) == SOURCE_UNWATCHED_REASON
+    )
 
 
 def test_an_unsafe_commit_record_survives_guard_restarts_until_the_relay_has_it(tmp_path):
@@ -60,7 +68,7 @@ def test_an_unsafe_commit_record_survives_guard_restarts_until_the_relay_has_it(
     before.change("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
     before.save()
     after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
-    assert (after.about("a:1").seen, after.about("b:1").seen) == (SWITCHED_OFF, "")
+    assert (after.about("a:1").seen, after.about("b:1").seen) == (SEMI_SYNC_SEEN_OFF_REASON, "")
     after.change("a:1", lambda each: each.settled(0))
     assert not list(tmp_path.iterdir())
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.procedures.mistakes.columns.ambiguous_values import depends_on
+from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
 from kingbus.procedures.mistakes.columns.former_types import as_specified
 from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.rows.agreement import BLOBS, LOGGED_AS
@@ -122,7 +122,7 @@ def test_only_ambiguous_values_depend_on_an_unknown_former_column_definition(
     script, certain, ambiguous
 ) -> None:
     (unknown,) = mapped(script).unknown_definitions
-    assert [it for it in (*certain, *ambiguous) if depends_on(unknown, it)] == ambiguous
+    assert [it for it in (*certain, *ambiguous) if is_value_ambiguous(unknown, it)] == ambiguous
 
 
 @pytest.mark.parametrize(

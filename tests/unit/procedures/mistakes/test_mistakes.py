@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from kingbus.binlog.checksum import with_crc
+from kingbus.binlog.checksum import append_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
@@ -15,7 +15,7 @@ from kingbus.statements.statement import Table
 def event(type_: int, body: bytes) -> bytes:
     size = 23 + len(body)
     header = EventHeader(timestamp=0, type=type_, server_id=1, size=size, log_pos=0, flags=0)
-    return with_crc(header.encode() + body)
+    return append_crc(header.encode() + body)
 
 
 def rows(text: bytes) -> bytes:

@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from kingbus.procedures.mistakes.log.changes import (
     Change,
-    KeyedRows,
+    KeyedRowTracker,
     LaterOutcome,
-    LaterStep,
+    LaterRowChange,
     Step,
-    UndoStep,
-    keyless_changes,
+    UndoRowChange,
+    net_changes_without_key,
 )
-from kingbus.procedures.mistakes.log.new_rows import NewRows
+from kingbus.procedures.mistakes.log.new_rows import InsertedRowTracker
 from kingbus.procedures.undo.reports import TableReport, UndoReport
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])
@@ -32,7 +32,7 @@ def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
             steps.append((table.pop(old, []), [new, value] if new else []))
             if new:
                 table[new] = [new, value]
-    changes = list(KeyedRows([0]).changes(steps))
+    changes = list(KeyedRowTracker([0]).changes(steps))
     for each in changes:
         assert not each.is_broken
         assert not each.left or table.pop(each.left[0]) == each.left
@@ -42,25 +42,25 @@ def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
 
 def test_an_interleaved_change_by_another_transaction_is_kept_or_is_a_conflict() -> None:
     first = (["1", "a", "b"], ["1", "x", "b"])
-    (kept,) = KeyedRows([0]).changes([first, (["1", "x", "theirs"], [])])
+    (kept,) = KeyedRowTracker([0]).changes([first, (["1", "x", "theirs"], [])])
     assert kept == Change(["1", "a", "theirs"], [])
-    (conflict,) = KeyedRows([0]).changes([first, (["1", "theirs", "b"], [])])
+    (conflict,) = KeyedRowTracker([0]).changes([first, (["1", "theirs", "b"], [])])
     assert conflict.is_broken
 
 
 def test_undo_restores_only_the_newest_of_two_deleted_rows_with_the_same_key() -> None:
-    changes = KeyedRows([0]).changes([(["1", "a"], []), (["1", "b"], [])])
+    changes = KeyedRowTracker([0]).changes([(["1", "a"], []), (["1", "b"], [])])
     assert [each.is_broken for each in changes] == [True, False]
 
 
 def test_identical_rows_of_a_keyless_table_are_tracked_by_count() -> None:
-    changes = keyless_changes([(["a"], ["b"]), (["b"], []), (["a"], [])])
+    changes = net_changes_without_key([(["a"], ["b"]), (["b"], []), (["a"], [])])
     assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
 
 
 def history(text: str) -> list[Step]:
     """`1ab>1xb` is a mistake in a row of three columns; `~` is others' work, `<` an undo."""
-    kinds = {">": lambda *sides: sides, "~": LaterStep, "<": UndoStep}
+    kinds = {">": lambda *sides: sides, "~": LaterRowChange, "<": UndoRowChange}
     return [
         kinds[sign](list(before), list(after))
         for before, sign, after in re.findall(r"(\w*)([>~<])(\w*)", text)
@@ -90,19 +90,19 @@ def history(text: str) -> list[Step]:
     ],
 )
 def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: LaterOutcome) -> None:
-    assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
+    assert [each.fate for each in KeyedRowTracker([0]).changes(history(steps))] == [fate]
 
 
 def test_rows_inserted_later_are_counted_without_blocking_the_undo() -> None:
     steps = "1ab>1xb 2ab>2xb 3ab>3xb 1xb~1xc 3xb<3xc 1xc>1yc ~4ab ~5ab ~6ab <7ab 4ab~8ab 5ab~ >9ab"
-    new = NewRows([0], [0], limit=1)
-    changes = KeyedRows([0]).changes(new.watch(history(steps)))
+    new = InsertedRowTracker([0], [0], limit=1)
+    changes = KeyedRowTracker([0]).changes(new.watch(history(steps)))
     assert [each.left[0] for each in changes if each.is_written] == ["1"]
     assert (new.count, new.first) == (2, [["6"]])
 
 
 def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> None:
-    changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
+    changes = net_changes_without_key(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [
         LaterOutcome.REWRITTEN,
         LaterOutcome.REWRITTEN,
@@ -111,12 +111,12 @@ def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> Non
 
 
 def test_an_unrelated_row_that_reuses_an_affected_key_is_tracked_separately() -> None:
-    first, second = KeyedRows([0]).changes(history(">4a 4a~ ~4z 4z>"))
+    first, second = KeyedRowTracker([0]).changes(history(">4a 4a~ ~4z 4z>"))
     assert first.is_broken
     assert second == Change(["4", "z"], [])
 
 
 def test_report_lists_later_inserted_rows_on_one_line_per_table() -> None:
     table = TableReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
-    _, *lines = UndoReport(target="", tables=[table]).later_work()
+    _, *lines = UndoReport(target="", tables=[table]).describe_later_writes()
     assert lines == ["  a.t (id=1), (id=2)", "  and 1 more of a.t: see --limit"]

@@ -57,7 +57,9 @@ def test_transactions_are_selected_by_connection_table_and_large_gtid_sets(
     assert selected(api, gtids("a:16-17"), connection="8") == [17]
     assert invoke(["binlog", "find", "--connection", "8", "--json"]) == 0
     assert [each["connection"] for each in json.loads(capsys.readouterr().out)] == [8]
-    monkeypatch.setattr(selection, "_GROUP_CHARS", selection._SET_CHARS_MAX)  # one part for each
+    monkeypatch.setattr(
+        selection, "_GROUP_CHARS", selection._GTID_SET_CHARS_MAX
+    )  # one part for each
     assert selected(api, gtids("a:15:17,b:11:13")) == [11, 13, 15, 17]
     with pytest.raises(KingbusError, match=":18 is not in the log"):
         selected(api, gtids("a:15:18"))

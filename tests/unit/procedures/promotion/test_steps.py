@@ -10,7 +10,12 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.promotion.scene import PromotionSnapshot, StepKind, is_wiped, upstream_links
+from kingbus.procedures.promotion.scene import (
+    PromotionSnapshot,
+    StepKind,
+    is_wiped,
+    list_channels_to_other_primaries,
+)
 from kingbus.procedures.promotion.steps import next_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
@@ -326,7 +331,7 @@ def following(
 def test_upstream_links_exclude_channels_that_replicate_unrelated_data(
     relay: RelayState, links: list[ReplicaStatus], wanted: list[ReplicaStatus]
 ) -> None:
-    assert list(upstream_links(relay, new(*links))) == wanted
+    assert list(list_channels_to_other_primaries(relay, new(*links))) == wanted
 
 
 @pytest.mark.parametrize("relay", [ALONE, RELAY, CHANGED])
@@ -353,8 +358,10 @@ def test_candidates_upstream_server_is_fenced_and_drained_first(
 
 def test_each_statement_attaching_a_replica_has_a_rollback_statement() -> None:
     server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
-    each = statements.attaching(server, [RELAYED], {}, node, user="u", password="p", tls=False)
-    removal = statements.detach_statements(MARIADB, [statements.CHANNEL])
+    each = statements.attach_to_relay_statements(
+        server, [RELAYED], {}, node, user="u", password="p", tls=False
+    )
+    removal = statements.detach_statements(MARIADB, [statements.PROMOTION_CHANNEL_NAME])
     assert list(each.values()) == [["START SLAVE ''"], removal, []]
     assert statements.can_attach(server, node)
     assert not statements.can_attach(server, Address.parse(RELAYED.address))

@@ -12,7 +12,7 @@ from kingbus.cli.recover.options import left_out_by
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks, evidence, steps
 from kingbus.procedures.recovery.nodes import Nodes
-from kingbus.procedures.recovery.steps import Stage, Step
+from kingbus.procedures.recovery.steps import ReplicationStage, Step
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
@@ -120,15 +120,15 @@ def test_a_server_in_the_middle_of_a_recovery_is_not_a_live_replica() -> None:
 def test_a_server_that_is_incompatible_with_the_restore_plan_is_refused(
     found: dict[str, Any], why: str
 ) -> None:
-    checks.check_against(RESTORED, PLAN, names_backup=False)
+    checks.check_server_against_sources(RESTORED, PLAN, names_backup=False)
     with pytest.raises(TargetError, match=why):
-        checks.check_against(replace(RESTORED, **found), PLAN, names_backup=False)
+        checks.check_server_against_sources(replace(RESTORED, **found), PLAN, names_backup=False)
 
 
 def test_target_sharing_a_server_id_with_any_mariadb_source_is_refused() -> None:
     plan = {"flavor": "mariadb", "end": "0-7-9,1-2-3", "source_uuids": [], "source_ids": [2]}
     with pytest.raises(TargetError, match="server_id of a source, 7"):
-        checks.check_against(RESTORED_MARIADB, plan, names_backup=False)
+        checks.check_server_against_sources(RESTORED_MARIADB, plan, names_backup=False)
 
 
 @pytest.mark.parametrize(
@@ -220,10 +220,10 @@ def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
 
 def test_gtids_of_a_server_restored_from_an_older_backup_are_not_reset_to_a_newer_set() -> None:
     older = replace(RESTORED, purged=RESTORED.executed)
-    assert not evidence.may_reset(older, had("1-9"), holds_dump=True, is_untouched=True)
+    assert not evidence.may_reset_binlog(older, had("1-9"), holds_dump=True, is_untouched=True)
     # Before 8.0.17 a copy of the files may know less than it has.
     older = replace(older, version="5.7.44")
-    assert evidence.may_reset(older, had("1-9"), holds_dump=False, is_untouched=True)
+    assert evidence.may_reset_binlog(older, had("1-9"), holds_dump=False, is_untouched=True)
 
 
 @pytest.mark.parametrize(
@@ -247,10 +247,10 @@ def test_transactions_skipped_by_an_earlier_run_must_be_skipped_again(
     known = had(earlier) if earlier is not None else None
     left_out = had(wanted) if wanted else GtidSet()
     if not why:
-        checks.check_left_out(facts, known, left_out)
+        checks.check_earlier_skipped_gtids(facts, known, left_out)
         return
     with pytest.raises(TargetError, match=why) as refused:
-        checks.check_left_out(facts, known, left_out)
+        checks.check_earlier_skipped_gtids(facts, known, left_out)
     assert "--without" in refused.value.hint
 
 
@@ -272,21 +272,21 @@ def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
     assert not checks.is_left_out({gtid: None})
     with pytest.raises(TargetError, match=f"has applied {gtid} already"):
         checks.is_left_out({gtid: True, f"{SOURCE}:9": None})
-    checks.check_contained(had("1-9"), had("8"), had("1-9"))
+    checks.check_unwanted_not_in_backup(had("1-9"), had("8"), had("1-9"))
     with pytest.raises(TargetError, match=f"already contains {gtid}"):
-        checks.check_contained(had("1-8"), had("8"), had("1-9"))
+        checks.check_unwanted_not_in_backup(had("1-8"), had("8"), had("1-9"))
 
 
 def test_a_server_that_is_already_past_the_requested_end_is_refused() -> None:
     facts = replace(RESTORED, executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
-    checks.check_end(facts, had("1-6"))
+    checks.check_not_past_end(facts, had("1-6"))
     with pytest.raises(TargetError, match=f"past that end: it already has {SOURCE}:5-6"):
-        checks.check_end(facts, had("1-4"))
+        checks.check_not_past_end(facts, had("1-4"))
 
 
 # -- steps ----------------------------------------------------------------------------------------
 
-STAGE = Stage(
+STAGE = ReplicationStage(
     user="recovery-1",
     password="it's",
     addresses=(NODE,),
@@ -438,10 +438,10 @@ def test_target_servers_original_settings_are_restored_after_recovery() -> None:
 
 def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None:
     refused = replace(RUNNING, receives="Connecting", receive_error=ThreadError(3159, "insecure"))
-    assert steps.wants_tls(STAGE, refused)
-    assert not steps.wants_tls(STAGE, RUNNING)
+    assert steps.node_requires_tls(STAGE, refused)
+    assert not steps.node_requires_tls(STAGE, RUNNING)
     stage = replace(STAGE, tls=True)
-    assert not steps.wants_tls(stage, refused)
+    assert not steps.node_requires_tls(stage, refused)
     for dialect, word in ((Dialect.of("mysql", "8.4.6"), "SOURCE"), (MARIADB_10, "MASTER")):
         said = steps.attach_statements(
             dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}

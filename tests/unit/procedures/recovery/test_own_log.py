@@ -9,7 +9,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
 from kingbus.procedures.recovery.own_log import leave_tables_alone
 from kingbus.servers.client import Client
-from kingbus.statements.query_events import bare_query
+from kingbus.statements.query_events import build_minimal_query_body
 
 OWN = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:1")
 
@@ -34,6 +34,6 @@ def test_statements_are_classified_by_whether_they_can_change_tables(
     text: bytes, is_harmless: bool
 ) -> None:
     server = create_autospec(Client, instance=True)
-    events = [event(EventType.GTID), event(EventType.QUERY, bare_query(text))]
-    server.own_events.return_value = events
+    events = [event(EventType.GTID), event(EventType.QUERY, build_minimal_query_body(text))]
+    server.stream_binlog_events.return_value = events
     assert leave_tables_alone(server, OWN, OWN) == is_harmless

@@ -14,10 +14,10 @@ from kingbus.procedures.recovery.runner import Recovery
 from kingbus.procedures.recovery.steps import Step, next_step, skip_statements
 from kingbus.procedures.recovery.target import Target
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.plan import one_transaction
+from kingbus.recovery.plan import parse_single_gtid
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Needs
+from kingbus.servers.privileges import PrivilegeNeeds
 from kingbus.statements.statement import Table
 from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi
@@ -40,7 +40,7 @@ class Loaded(Target):
     def claim(self) -> None:
         pass
 
-    def require(self, needs: Needs) -> None:
+    def require(self, needs: PrivilegeNeeds) -> None:
         pass
 
     def status(self) -> TargetStatus:
@@ -85,7 +85,7 @@ def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
 
 def test_skipping_a_servers_very_next_transaction_needs_no_relay_account(api: RunningApi) -> None:
     """There may be nothing before it in the log, so no log could end there."""
-    server, passed = Loaded(), one_transaction("0-1-5")
+    server, passed = Loaded(), parse_single_gtid("0-1-5")
     server.dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
     options = RecoveryOptions(end={"after": "0-1-9"}, left_out=passed)
     plan = {"end": "0-1-9", "stops": [{"gtid": "0-1-5", "before": "0-1-4"}]}

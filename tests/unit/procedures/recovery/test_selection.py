@@ -7,9 +7,9 @@ from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, selection
 from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.plan import one_transaction
+from kingbus.recovery.plan import parse_single_gtid
 from kingbus.replicas.dump.transaction_bounds import unfilterable
-from kingbus.servers.foreign_keys import keys_of
+from kingbus.servers.foreign_keys import parse_foreign_keys
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.statements.statement import Table, read_statement
 
@@ -20,7 +20,7 @@ RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
 @pytest.mark.parametrize("only", [[], ["a.*"], ["a.*", "b.*"]])
 def test_resumed_partial_recovery_requires_the_same_table_selection(only: list[str]) -> None:
     with pytest.raises(TargetError, match="has got only"):
-        selection.filtered_since(RECORD, only, LATER, reseeded="")
+        selection.filter_start_gtids(RECORD, only, LATER, reseeded="")
 
 
 @pytest.mark.parametrize(
@@ -41,8 +41,8 @@ def test_a_name_that_may_belong_to_a_selected_table_causes_a_caution(
 
 
 def test_the_table_selection_may_change_until_a_transaction_is_applied() -> None:
-    assert selection.filtered_since(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
-    assert selection.filtered_since(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
+    assert selection.filter_start_gtids(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
+    assert selection.filter_start_gtids(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
 
 
 @pytest.mark.parametrize(
@@ -58,17 +58,17 @@ def test_foreign_keys_between_selected_and_unselected_tables_are_refused(
     only: str, rule: str, hint: str
 ) -> None:
     rules = [("a", "c", "k", "NO ACTION", rule)] if rule else []
-    keys = keys_of([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
-    selection.check_keys(TablePatterns.parse("a.*,b.*"), keys)
+    keys = parse_foreign_keys([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
+    selection.check_crossing_foreign_keys(TablePatterns.parse("a.*,b.*"), keys)
     with pytest.raises(TargetError) as refused:
-        selection.check_keys(TablePatterns.parse(only), keys)
+        selection.check_crossing_foreign_keys(TablePatterns.parse(only), keys)
     assert hint in refused.value.hint
 
 
 def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
     ties = ("items", "orders", "CASCADE"), ("orders", "users", "SET NULL")
     ties += ("users", "towns", "RESTRICT"), ("bills", "orders", "RESTRICT"), ("x", "y", "CASCADE")
-    keys = keys_of(
+    keys = parse_foreign_keys(
         [("a", child, "k", "a", parent, 1, "p", "id") for child, parent, _ in ties],
         [("a", child, "k", "NO ACTION", rule) for child, _, rule in ties],
     )
@@ -76,9 +76,9 @@ def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
     patterns = TablePatterns.parse(items)
     more = selection.needed(patterns, keys, tables)
     assert more == ["a.bills", "a.orders", "a.towns", "a.users"]
-    selection.check_keys(TablePatterns.of([items, *more]), keys)
+    selection.check_crossing_foreign_keys(TablePatterns.of([items, *more]), keys)
     with pytest.raises(TargetError) as refused:
-        selection.check_keys(patterns, keys, more)
+        selection.check_crossing_foreign_keys(patterns, keys, more)
     assert refused.value.hint.endswith(",".join([items, *more]))
     assert selection.needed(patterns, keys, tables - {Table("a", "towns")}) == more[1::2]
 
@@ -86,7 +86,7 @@ def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
 def test_transaction_adding_a_cascading_foreign_key_cannot_be_skipped() -> None:
     survey = {"unfilterable": [{"gtid": "0-1-5", "reason": "", "is_lasting": True}]}
     with pytest.raises(TargetError):
-        selection.check_transactions(survey, BACKUP, one_transaction("0-1-5"))
+        selection.check_all_filterable(survey, BACKUP, parse_single_gtid("0-1-5"))
 
 
 @pytest.mark.parametrize("kind", [UnfilterableError, WrongTablesError])
@@ -95,7 +95,7 @@ def test_a_dump_ended_by_an_unfilterable_transaction_is_reported_with_a_hint(
 ) -> None:
     error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
     with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
-        selection.check_replication(
+        selection.check_replication_errors(
             ReplicaStatus(receive_error=ThreadError(1236, error.message)), is_filtered=True
         )
     assert ("--without" in refused.value.hint) is (kind is UnfilterableError)
@@ -122,7 +122,7 @@ def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason(
     found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
     survey = {"unfilterable": found, "definitions": {}}
     with pytest.raises(TargetError, match="a statement") as refused:
-        selection.check_transactions(survey, BACKUP, GtidSet())
+        selection.check_all_filterable(survey, BACKUP, GtidSet())
     assert "--without 0-1-5,0-1-7." in refused.value.hint
     _, second = selection.warnings(survey, LATER, GtidSet())
     assert second.endswith("a rename")
@@ -130,7 +130,9 @@ def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason(
 
 def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -> None:
     patterns, tables = TablePatterns.parse("a.*,!a.p*,!a.x"), [Table("a", "c"), Table("a", "p")]
-    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    keys = parse_foreign_keys(
+        [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
+    )
     survey = {
         "ignores_case": False,
         "unseen": [],
@@ -138,27 +140,29 @@ def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -
         "other_names": [{"table": "a.p", "gtid": "0-1-5", "is_created": True}],
     }
     assert not selection.needed(patterns, keys, tables)
-    assert not selection.later_parents(patterns, survey, tables)
+    assert not selection.find_future_parent_tables(patterns, survey, tables)
     assert not renames.needed(patterns, survey, tables)
     with pytest.raises(TargetError) as for_key:
-        selection.check_keys(patterns, keys)
+        selection.check_crossing_foreign_keys(patterns, keys)
     with pytest.raises(TargetError) as for_rename:
         renames.check(patterns, survey, GtidSet(), again="")
     for refused in for_key, for_rename:
         assert refused.value.hint.endswith("--only 'a.*,!a.x,a.p'")
-    (warning,) = selection.of_unmatched_exclusions(patterns, tables)
+    (warning,) = selection.warn_of_unused_exclusions(patterns, tables)
     assert warning.startswith("--only !a.x excludes no table")
     with pytest.raises(TargetError, match=r"--only has !a\.P, but"):
         selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)
 
 
 def test_a_table_that_is_excluded_in_the_wrong_case_is_not_added_again_and_again() -> None:
-    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    keys = parse_foreign_keys(
+        [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
+    )
     tables = [Table("a", "c"), Table("a", "p")]
     assert not selection.needed(TablePatterns.parse("a.*,!a.P"), keys, tables)
 
 
 def test_later_recovery_run_does_not_inherit_earlier_table_exclusions() -> None:
     record = {"only": ["a.*", "!a.x", "b.t"], "since": "0-1-4"}
-    assert selection.added_earlier(record, ["!a.x", "a.*"], LATER) == ["b.t"]
-    assert selection.added_earlier(record, ["a.*"], LATER) == []
+    assert selection.patterns_added_earlier(record, ["!a.x", "a.*"], LATER) == ["b.t"]
+    assert selection.patterns_added_earlier(record, ["a.*"], LATER) == []

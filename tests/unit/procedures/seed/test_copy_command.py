@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.seed.copy_command import can_check_itself, check_text
+from kingbus.procedures.seed.copy_command import check_command_can_start, supports_seed_check
 from tests.support.installations import REPOSITORY
 
 pytestmark = pytest.mark.process
@@ -27,7 +27,7 @@ SCRIPT = REPOSITORY / "conf/seed-mariadb.sh"
 )
 def test_copy_command_that_cannot_be_executed_is_refused(command: str) -> None:
     with pytest.raises(KingbusError, match="--with"):
-        check_text(command)
+        check_command_can_start(command)
 
 
 @pytest.mark.parametrize(
@@ -50,12 +50,12 @@ def test_copy_command_that_cannot_be_executed_is_refused(command: str) -> None:
 def test_valid_copy_command_passes_validation_without_being_run(
     command: str, tmp_path: Path
 ) -> None:
-    check_text(f"{command}; touch {tmp_path}/ran")
+    check_command_can_start(f"{command}; touch {tmp_path}/ran")
     assert not (tmp_path / "ran").exists()
 
 
 def test_self_check_runs_only_if_the_copy_command_is_a_single_marked_script() -> None:
     for command in (f"{SCRIPT} /data", f"env UNIT=db bash {SCRIPT} /data"):
-        assert can_check_itself(command)
+        assert supports_seed_check(command)
     for command in ("true", f"sudo {SCRIPT} /data", f"env -i {SCRIPT}", f"{SCRIPT} /data && true"):
-        assert not can_check_itself(command)
+        assert not supports_seed_check(command)

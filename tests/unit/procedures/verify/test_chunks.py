@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from kingbus.procedures.verify.definitions import Column, Definition, Index
-from kingbus.procedures.verify.queries import Queries
+from kingbus.procedures.verify.queries import ChecksumQueryBuilder
 from kingbus.servers.dialect import Dialect
 from kingbus.statements.statement import Table
 
@@ -52,7 +52,7 @@ def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
         columns=(column("int", name="a"), column("int", name="b")),
         indexes=(Index(name="i", columns=("a", "b"), sorted_by=("a", "b"), is_unique=True),),
     )
-    queries = Queries(definition, definition, [Dialect.of_server("8.4.0")] * 2)
+    queries = ChecksumQueryBuilder(definition, definition, [Dialect.of_server("8.4.0")] * 2)
     assert not queries.key, "a unique index allows many rows with NULL"
     keys = list(itertools.product((None, "1", "2"), repeat=2))
     with closing(sqlite3.connect(":memory:")) as database:
@@ -81,6 +81,6 @@ def test_a_key_is_used_although_only_one_version_sorts_it_in_descending_order():
         )
 
     dialects = [Dialect.of_server("8.0.33"), Dialect.of_server("5.7.20")]
-    queries = Queries(definition("a"), definition("a", "b"), dialects)
+    queries = ChecksumQueryBuilder(definition("a"), definition("a", "b"), dialects)
     assert [each.name for each in queries.key] == ["a", "b"]
     assert [each.name for each in queries.order] == ["a"]

@@ -1,6 +1,6 @@
 """Repeated reads of two servers decide whether a row is equal or different."""
 
-from kingbus.procedures.verify.evidence import SAMPLES_FOR_DIFFERENCE, Evidence
+from kingbus.procedures.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, Evidence
 
 KEY = "row"
 
@@ -17,25 +17,25 @@ def judged(samples: list[list[dict]], *, logs_rows: bool = True, width: int = 1)
 
 
 def test_value_alternating_on_both_servers_is_not_reported_as_a_difference():
-    evidence = judged([rows((1,), (0,))] * (SAMPLES_FOR_DIFFERENCE - 1) + [rows((0,), (1,))])
+    evidence = judged([rows((1,), (0,))] * (SAMPLES_TO_PROVE_DIFFERENCE - 1) + [rows((0,), (1,))])
     assert not evidence.different
     assert not evidence.undecided
 
 
 def test_changing_counter_column_does_not_hide_a_mismatch_in_another_column():
-    samples = [rows((2 * n, 7), (2 * n + 1, 8)) for n in range(SAMPLES_FOR_DIFFERENCE)]
+    samples = [rows((2 * n, 7), (2 * n + 1, 8)) for n in range(SAMPLES_TO_PROVE_DIFFERENCE)]
     assert judged(samples, width=2).different == {KEY: [1]}
 
 
 def test_a_row_that_keeps_changing_at_only_one_server_is_different():
-    evidence = judged([rows(None, (n,)) for n in range(SAMPLES_FOR_DIFFERENCE)])
+    evidence = judged([rows(None, (n,)) for n in range(SAMPLES_TO_PROVE_DIFFERENCE)])
     assert (list(evidence.different), evidence.absent_at) == ([KEY], {KEY: 0})
 
 
 def test_a_changing_counter_stays_undecided_until_a_matching_sample_proves_equality():
     evidence = judged([rows((2 * n,), (2 * n + 1,)) for n in range(100)])
     assert (list(evidence.undecided), evidence.different) == ([KEY], {})
-    evidence.add_proof(rows((500,), (500,)), KEY)
+    evidence.add_locked_read(rows((500,), (500,)), KEY)
     assert (evidence.undecided, evidence.different) == ({}, {})
 
 
@@ -55,6 +55,8 @@ def test_idle_source_needs_only_three_samples_to_confirm_a_difference():
 
 
 def test_slowly_changing_values_that_never_match_are_reported_as_different():
-    samples = [rows((n // 3 * 2,), (n // 3 * 2 + 1,)) for n in range(2 * SAMPLES_FOR_DIFFERENCE)]
-    assert not judged(samples[:SAMPLES_FOR_DIFFERENCE]).different
+    samples = [
+        rows((n // 3 * 2,), (n // 3 * 2 + 1,)) for n in range(2 * SAMPLES_TO_PROVE_DIFFERENCE)
+    ]
+    assert not judged(samples[:SAMPLES_TO_PROVE_DIFFERENCE]).different
     assert judged(samples).different == {KEY: [0]}
