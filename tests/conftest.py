@@ -33,7 +33,7 @@ def pytest_configure(config: pytest.Config) -> None:
         derandomize=config.getoption("--hypothesis-seed") is None,
         database=None,
         deadline=None,
-        suppress_health_check=[HealthCheck.answer_timeout_error],
+        suppress_health_check=[HealthCheck.too_slow],
     )
     settings.load_profile("suite")
 

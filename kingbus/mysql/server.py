@@ -574,7 +574,7 @@ class ServerConnection:
         """The sequence number of the next packet to send."""
         return self._sequence
 
-    def skip_to_position(self, sequence: int) -> None:
+    def continue_at_sequence_id(self, sequence: int) -> None:
         """Set the number of the next packet after others were sent without this object."""
         self._assert_phase(Phase.DUMP)
         self._sequence = sequence & 0xFF

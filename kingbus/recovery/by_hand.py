@@ -42,7 +42,7 @@ def by_hand(
     for _, gtid in stops:
         needed = needed.subtract(gtid)
         for name in iter_gtid_strings(gtid):
-            statements += dialect.exclude_shadow_tables(name)
+            statements += dialect.skip_transaction_statements(name)
     if not needed:
         return statements
     until = f"SQL_AFTER_GTIDS={quoted(str(needed))}"

@@ -253,7 +253,7 @@ class _TracerFeeder:
 
     def _skipped_parts_of_batch(self, batch: ServedBatch, count: int) -> Iterator[int]:
         part = 1
-        for uuid, tag, first, last in batch.list_name_ranges_before(count):
+        for uuid, tag, first, last in batch.list_gtid_ranges_before(count):
             if uuid and self.left_out.overlaps_run(uuid, tag, first, last):
                 for number in range(first, last + 1):
                     if self.left_out.contains_gtid(uuid, tag, number):

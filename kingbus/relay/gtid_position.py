@@ -66,6 +66,6 @@ async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int
         newest |= dict.fromkeys(Position.of(decode_cached_gtid_set(row.row.gtids)).last, row)
     found = {}
     for domain, row in newest.items():
-        runs = (await walk.batch(row)).list_name_ranges_before(row.row.packets)
+        runs = (await walk.batch(row)).list_gtid_ranges_before(row.row.packets)
         found[domain] = Position({}).after(runs).last[domain]
     return found

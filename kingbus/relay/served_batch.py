@@ -267,7 +267,7 @@ class ServedBatch:
             left -= count
         raise AssertionError("each transaction has a GTID run")
 
-    def list_name_ranges_before(self, packet: int) -> list[GtidRange]:
+    def list_gtid_ranges_before(self, packet: int) -> list[GtidRange]:
         """List the GTID runs of the transactions that begin before this packet, in log order."""
         runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
         for run in self.meta.gtid_runs:
@@ -279,7 +279,7 @@ class ServedBatch:
 
     def gtids_before(self, packet: int) -> GtidSet:
         """Return the GTID set of the transactions that begin before this packet."""
-        return gtid_set_from_ranges(self.list_name_ranges_before(packet))
+        return gtid_set_from_ranges(self.list_gtid_ranges_before(packet))
 
     def cut(self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool) -> list[Span]:
         """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as

@@ -100,7 +100,7 @@ class FileScan:
         ends = last_sequence_by_server(decode_cached_gtid_set(row.row.gtids))
         if len({split_domain_server_key(key)[0] for key in ends}) == len(ends):
             return [(key, "", last, last) for key, last in ends.items()]
-        return (self._last_batch or await self.batch(row)).list_name_ranges_before(row.row.packets)
+        return (self._last_batch or await self.batch(row)).list_gtid_ranges_before(row.row.packets)
 
     async def batch(self, row: Row) -> ServedBatch:
         return await self._walk.batch(row)
@@ -175,7 +175,7 @@ class FileScan:
         self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
     ) -> LogEnd:
         """Build the end of the log after the last transaction before the packet `stop`."""
-        runs = batch.list_name_ranges_before(stop)
+        runs = batch.list_gtid_ranges_before(stop)
         for run in runs:
             executed.add(*run)
         stop = trim_to_transaction_end(batch, stop)

@@ -149,7 +149,7 @@ class Authority:
     def _own(self) -> x509.Certificate:
         return _sign_ca_certificate(self, by=self)
 
-    def concatenate_layout(self, successor: "Authority") -> "FormerAuthority":
+    def with_successor(self, successor: "Authority") -> "FormerAuthority":
         """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
         der = serialization.Encoding.DER
         return FormerAuthority(

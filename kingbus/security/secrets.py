@@ -172,7 +172,7 @@ class ClusterSecret:
         if key_id == self.key_id:
             return self
         found = next((each for each in self.others if each.key_id == key_id), None)
-        return self.concatenate_layout(found) if found is not None else None
+        return self.with_successor(found) if found is not None else None
 
     def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
         """Return a copy that also knows `key`, for decryption only. The current key stays the
@@ -182,7 +182,7 @@ class ClusterSecret:
             self, others=(replace(key, others=()), *self.others)[: KEYS_PER_FILE_MAX - 1]
         )
 
-    def concatenate_layout(self, key: ClusterSecret) -> ClusterSecret:
+    def with_successor(self, key: ClusterSecret) -> ClusterSecret:
         """Return a secret with `key` as the current key, and all keys of this secret as
         `others`.
         """
@@ -267,7 +267,7 @@ class ClusterSecret:
         found = self.chosen(announced.key_id)
         if found is None and announced.HasField("handed"):
             key = bytes.fromhex(self.open(announced.handed, _NEXT_KEY_PURPOSE))
-            found = self.concatenate_layout(self.of(key))
+            found = self.with_successor(self.of(key))
         if found is None:
             raise WrongKeyError(
                 f"the cluster has key {announced.key_id}, this node has {', '.join(self.key_ids)}"

@@ -248,7 +248,7 @@ class Dialect:
             else "MASTER"
         )
 
-    def exclude_shadow_tables(self, gtid: str) -> Sequence[str]:
+    def skip_transaction_statements(self, gtid: str) -> Sequence[str]:
         """Build the statements that commit an empty transaction with this GTID, so that MySQL skips
         the real one.
         """

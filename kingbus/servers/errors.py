@@ -21,7 +21,7 @@ class ServerError(KingbusError):
         self.code = code
 
     @property
-    def is_password_rejected(self) -> bool:
+    def is_access_denied(self) -> bool:
         """Whether the user lacks a privilege."""
         return self.code in _ACCESS_DENIED_ERROR_CODES
 

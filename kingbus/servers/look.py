@@ -211,7 +211,7 @@ def _is_replication_group_member(server: Server) -> bool:
     try:
         rows = server.ask(f"SELECT member_state AS state FROM {_GROUP_MEMBERS_TABLE}")  # noqa: S608
     except ServerRefusedError as error:
-        if error.is_password_rejected:
+        if error.is_access_denied:
             server.require(GROUP_MEMBERS_PRIVILEGES)
         raise
     return any(row["state"] in {"ONLINE", "RECOVERING"} for row in rows)

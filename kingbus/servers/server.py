@@ -79,7 +79,7 @@ class Server(Client, ServerQueries):
         try:
             self.ask(statement)
         except ServerRefusedError as error:
-            if error.is_password_rejected:
+            if error.is_access_denied:
                 raise
 
     def holds(self, lock: str, *, seconds: int = 0) -> bool:
@@ -127,7 +127,7 @@ class Server(Client, ServerQueries):
                 else _MYSQL_READ_ONLY_ORIGIN_QUERY
             )
         except ServerRefusedError as error:
-            if not (error.is_unsupported or error.is_password_rejected):
+            if not (error.is_unsupported or error.is_access_denied):
                 raise
             return None
         for row in rows:

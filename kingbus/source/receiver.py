@@ -334,9 +334,9 @@ class Receiver:
             self._holds -= 1
             self._looking.cancel()
 
-    def record_database_damage(self, address: str) -> None:
+    def note_made_writable(self, address: str) -> None:
         """Record that a promotion has made the source at `address` writable."""
-        self._monitor.at(address).record_database_damage()
+        self._monitor.at(address).note_made_writable()
 
     def reconnect_if_source_was_down(self) -> None:
         """Reconnect at once because the source's address answers again, and applications may be

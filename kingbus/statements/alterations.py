@@ -150,10 +150,10 @@ class _ClauseParser:
             found.doubt = "it removes all rows" if "REPLACE" in head.options else ""
             return found
         reader.skip_wait_clause()
-        while reader.has_buffered_data:
+        while reader.has_more_tokens:
             self._parse_alter_clause()
             list(consume_clause_keywords(reader))
-            if reader.has_buffered_data:
+            if reader.has_more_tokens:
                 reader.expect(",")
         # Treat a column's default as unknown if several clauses name the column, because MariaDB
         # lets a statement redefine the column that it adds.
@@ -177,7 +177,7 @@ class _ClauseParser:
             while reader.take(","):
                 self._parse_table_options()
             reader.index = start
-            while reader.has_buffered_data:
+            while reader.has_more_tokens:
                 if reader.advance() in {"SELECT", "TABLE"}:
                     self._found.columns.clear()
 
@@ -217,7 +217,7 @@ class _ClauseParser:
         reader = self._reader
         if (verb := reader.advance()) == "REORGANIZE":
             # New RANGE partitions must cover the old ranges, but new LIST partitions need not.
-            while reader.has_buffered_data:
+            while reader.has_more_tokens:
                 self._found.reorganizes |= reader.advance() == "IN"
         elif verb not in _HARMLESS_PARTITION_VERBS:
             self._found.doubt = f"{verb} PARTITION removes or replaces rows"

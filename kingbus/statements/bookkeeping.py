@@ -45,7 +45,7 @@ def classify_internal_statement(
     is_plain = reader.key(-1) in {"INTO", "FROM"} and reader.key(-2) == verb
     reader.index = name.end
     is_generated = was_not_run or reader.data.endswith(_MEMORY_TABLE_EMPTIED_COMMENT)
-    if is_plain and is_generated and verb == "DELETE" and not reader.has_buffered_data:
+    if is_plain and is_generated and verb == "DELETE" and not reader.has_more_tokens:
         return Bookkeeping.EMPTYING
     if is_plain and name.db == "mysql" and name.table.startswith("rds_"):
         return Bookkeeping.RDS if _has_only_literal_values(reader) else None
@@ -54,7 +54,7 @@ def classify_internal_statement(
 
 def _has_only_literal_values(reader: StatementReader) -> bool:
     reader.take("(")
-    while reader.has_buffered_data:
+    while reader.has_more_tokens:
         key = reader.advance()
         is_call = key == "(" and reader.key(-2) not in {"VALUES", ","}
         if is_call or key in {"SELECT", "TABLE", "USING", "FOR"}:
@@ -70,6 +70,6 @@ def _is_pt_table_checksum_write(reader: StatementReader, verb: str) -> bool:
     if verb == "REPLACE":
         return reader.take_all("(", "DB", ",", "TBL", ",", "CHUNK", ",")
     if reader.take("SET") and reader.take(*_PT_CHECKSUM_RESULT_COLUMNS):
-        while reader.has_buffered_data and reader.key() != "WHERE":
+        while reader.has_more_tokens and reader.key() != "WHERE":
             reader.advance()
     return reader.take_all(*_PT_CHECKSUM_WHERE_TOKENS)

@@ -74,7 +74,7 @@ def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
     """Consume the tokens up to the next comma or closing parenthesis, and yield the upper-case
     keyword of each token that is not inside parentheses.
     """
-    while reader.has_buffered_data and reader.key() not in {",", ")"}:
+    while reader.has_more_tokens and reader.key() not in {",", ")"}:
         if (key := reader.advance()) == "(":
             reader.skip_past(")")
         else:
@@ -197,7 +197,7 @@ def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
 
 
 def _peek_token_text(reader: StatementReader) -> str:
-    if not reader.has_buffered_data:
+    if not reader.has_more_tokens:
         return ""
     return reader.text(reader.index, reader.index + 1).decode(errors="replace")
 

@@ -138,7 +138,7 @@ class Parser:
             self.object, self.label = "SAVEPOINT", reader.identifier()
         elif verb == "XA":
             self.object, start = reader.advance(), reader.index
-            while reader.key() != "ONE" and reader.has_buffered_data:
+            while reader.key() != "ONE" and reader.has_more_tokens:
                 reader.advance()
             self.label = reader.text(start, reader.index).decode(errors="replace")
         return Effect.NONE if verb in _NON_MODIFYING_VERBS else Effect.UNREADABLE
@@ -163,7 +163,7 @@ class Parser:
         "".
         """
         depth = 0
-        while self._reader.has_buffered_data:
+        while self._reader.has_more_tokens:
             key = self._advance()
             if not depth and key in keys:
                 return key
@@ -185,7 +185,7 @@ class Parser:
         reader = self._reader
         while reader.take_all("SET", "STATEMENT"):
             reader.skip_past("FOR")
-        if reader.has_buffered_data:
+        if reader.has_more_tokens:
             # The verb is "?" if the statement starts with a quoted name or a value.
             self.verb = self._advance() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
@@ -225,7 +225,7 @@ class Parser:
         self._skip_keywords(*_DML_MODIFIER_KEYWORDS)
         self.names += self._read_table_factor()
         is_joined = False
-        while reader.has_buffered_data and (
+        while reader.has_more_tokens and (
             self._depth or reader.key() not in _KEYWORDS_ENDING_TABLE_LIST
         ):
             key = self._advance()
@@ -283,9 +283,7 @@ class Parser:
         # In DDL, the first TABLE introduces the statement's own table, which is not a source.
         has_own_table = is_dml
         in_list, is_next = [False], False
-        while reader.has_buffered_data and not (
-            is_dml and not may_nest and reader.key() == "VALUES"
-        ):
+        while reader.has_more_tokens and not (is_dml and not may_nest and reader.key() == "VALUES"):
             if (
                 is_next
                 and reader.next_is_identifier
@@ -389,7 +387,7 @@ class Parser:
             reader.skip_wait_clause()
             reader.expect("TO")
             self.renames.append((old, self._read_table_name()))
-        if reader.has_buffered_data:
+        if reader.has_more_tokens:
             raise unreadable()
 
     def _read_alter_table_clauses(self, table: Name) -> bool:
@@ -398,7 +396,7 @@ class Parser:
         """
         reader, keeps_rest = self._reader, True
         reader.skip_wait_clause()
-        while reader.has_buffered_data:
+        while reader.has_more_tokens:
             first, second = reader.key(), reader.key(1)
             if reader.take_all("REORGANIZE", "PARTITION"):
                 # New RANGE partitions must cover the old ranges. New LIST partitions need not, and

@@ -83,7 +83,7 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
 
 def _tokens_may_write(reader: StatementReader) -> bool:
     previous = ""
-    while reader.has_buffered_data:
+    while reader.has_more_tokens:
         is_call = reader.next_is_identifier and reader.key(1) == "("
         key = reader.advance()
         if key in _WRITING_KEYWORDS or (

@@ -250,7 +250,7 @@ class StatementReader:
         return text
 
     @property
-    def has_buffered_data(self) -> bool:
+    def has_more_tokens(self) -> bool:
         return self._token(self.index) is not None
 
     @property
@@ -344,7 +344,7 @@ class StatementReader:
 
     def finish(self) -> None:
         """Consume all remaining tokens."""
-        while self.has_buffered_data:
+        while self.has_more_tokens:
             self.index += 1
 
     def text(self, start: int, end: int) -> bytes:

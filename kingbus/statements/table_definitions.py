@@ -52,7 +52,7 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
     found = Definition(reader.index)
     if reader.take("LIKE") or reader.take_all("(", "LIKE"):
         found.needs.append(reader.name())
-    while reader.has_buffered_data and not found.has_query:
+    while reader.has_more_tokens and not found.has_query:
         match reader.advance():
             case "SELECT":
                 found.has_query = True

@@ -87,7 +87,7 @@ class Way:
         self._free_at = begins + len(packet) * self._seconds_for_byte
         self._packets.append((self._free_at + self._delay, packet))
 
-    def next_batch_time(self, now: float) -> Iterator[bytes]:
+    def due(self, now: float) -> Iterator[bytes]:
         """The packets that arrive by now."""
         while self._packets and self._packets[0][0] <= now:
             yield self._packets.popleft()[1]
@@ -131,7 +131,7 @@ def _carry(near: int, far: int, ways: dict[int, tuple[int, Way]]) -> None:
                     ways[device][1].take(os.read(device, _MTU + 100), now)
         now = time.monotonic()
         for target, way in ways.values():
-            for packet in way.next_batch_time(now):
+            for packet in way.due(now):
                 os.write(target, packet)
 
 

@@ -32,7 +32,7 @@ def test_cluster_key_from_a_key_file_can_be_rotated_and_the_old_log_stays_readab
         assert early.returncode == 1
         assert f"{former.key_id}, which is in use" in early.stderr
 
-        former.concatenate_layout(new).store(file)
+        former.with_successor(new).store(file)
         assert node.command("config", "reload").returncode == 0
         wait_for(lambda: node.command("key", "rotate").returncode == 0, what="the change")
         assert node.get("/cluster/key") == {
@@ -87,7 +87,7 @@ def test_members_rebuild_a_lost_state_database_at_each_stage_of_key_rotation(
             )
         wait_for(lambda: succeeds("/cluster/ca/rotate"), what="a second generation")
 
-        former.concatenate_layout(new).store(file)
+        former.with_successor(new).store(file)
         away, *others = cluster.nodes
         away.ask("POST", "/config/reload", {})
 

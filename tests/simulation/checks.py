@@ -361,7 +361,7 @@ class Checks:
         )
         assert state.purged == self._world.source.history.set_of(state.purged.count())
 
-    def count_installed_copy(self, host: "Host") -> None:
+    def note_installed(self, host: "Host") -> None:
         """A snapshot is something that was committed."""
         index = host.applied
         assert index in self.committed, f"{host.id} installs {index}, which is not committed"

@@ -588,7 +588,7 @@ class Host:
         assert self.applied == snapshot.index
         record = self.database.members_record
         self.cluster = Cluster.from_record(record) if record is not None else self.cluster
-        self.world.checks.count_installed_copy(self)
+        self.world.checks.note_installed(self)
 
 
 class _Packets:

@@ -86,7 +86,7 @@ class Source:
         self._new_file()
         for uuid, number in again:
             self.files[-1].transaction(uuid, number, self._parts())
-        self.close_if_idle()
+        self.hang_up()
 
     def _new_file(self) -> None:
         history = self.history
@@ -120,7 +120,7 @@ class Source:
         """Its machine is as it was before the last `lost` transactions."""
         self.generation += 1
         self.lost = lost
-        self.close_if_idle()
+        self.hang_up()
 
     def commit(self) -> None:
         if self.lost:
@@ -138,7 +138,7 @@ class Source:
         if clean:
             self.files[-1].stop()
         self._new_file()
-        self.close_if_idle()
+        self.hang_up()
 
     def purge(self, executed: int) -> None:
         """Give up the oldest files: not what the relay has not got yet, nor what is being sent."""
@@ -160,7 +160,7 @@ class Source:
                 found = file
         return found
 
-    def close_if_idle(self) -> None:
+    def hang_up(self) -> None:
         if self.connection is not None:
             self.connection.is_closed = True
             self.connection = None

@@ -822,7 +822,7 @@ class World:
         self.later(1000, "a look at the source", None, look)
 
     def _do_break_dump(self) -> None:
-        self.source.close_if_idle()
+        self.source.hang_up()
 
     def _do_stop_start(self) -> Any:
         leader = self.leader()

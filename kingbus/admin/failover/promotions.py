@@ -132,7 +132,7 @@ class Promotions:
             lambda choice: promotion_record.advance(choice, request, now=time.time())
         )
         if request.state == PROMOTION_DONE:
-            self._receiver.record_database_damage(stored.address)
+            self._receiver.note_made_writable(stored.address)
         self.evidence.record_progress(stored.promotion, request)
         return views.promotion(stored.promotion).model_dump()
 

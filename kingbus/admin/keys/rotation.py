@@ -462,7 +462,7 @@ def _record_former_authority(announced: ClusterKey, former: Authority, present: 
     """Record the former authority with a proof of its successor, for clients that only trust the
     former one.
     """
-    noted = former.concatenate_layout(present)
+    noted = former.with_successor(present)
     known = [
         FormerAuthority(certificate=noted.certificate, successor=noted.successor),
         *announced.former_authorities,

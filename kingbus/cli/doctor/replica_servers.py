@@ -65,6 +65,6 @@ def _read_replica_status(client: Client) -> list[ReplicaStatus]:
     try:
         return client.replica_status()
     except ServerRefusedError as error:
-        if error.is_password_rejected:
+        if error.is_access_denied:
             client.require(NEEDS)
         raise

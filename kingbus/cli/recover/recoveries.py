@@ -137,7 +137,7 @@ def begin(
         show_json(recovery)
         return
     for gtid in () if dialect.is_mariadb else iter_gtid_strings(left_out):
-        say(" ".join(f"{statement};" for statement in dialect.exclude_shadow_tables(gtid)))
+        say(" ".join(f"{statement};" for statement in dialect.skip_transaction_statements(gtid)))
     host, port = HOST, 3306
     if recovery["addresses"]:
         node = Address.parse(recovery["addresses"][0])

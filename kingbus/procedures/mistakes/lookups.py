@@ -86,7 +86,9 @@ class RowLookup:
                 ):
                     yield row
 
-    def select_first_orphan_sql(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
+    def find_rows_without_parent(
+        self, rows: Sequence[TouchedRow], key: ForeignKey
+    ) -> Iterator[str]:
         """Yield a value of a foreign key, from or to this table, that has no parent row.
 
         Only the values that the mistake removed from a child or gave to a parent are looked up.

@@ -198,7 +198,7 @@ class MistakeCheck:
                 )
                 return
             for key in keys:
-                for value in lookup.select_first_orphan_sql(rows, key):
+                for value in lookup.find_rows_without_parent(rows, key):
                     yield (
                         "without the mistake, rows of "
                         f"{escape_and_truncate(str(key.child))} lack their parent "

@@ -177,7 +177,7 @@ def attach_statements(
         # up, and continues.
         statements.append(dialect.attach(node.host, node.port, stage.user, ""))
         for gtid in iter_gtid_strings(left_out):
-            statements += dialect.exclude_shadow_tables(gtid)
+            statements += dialect.skip_transaction_statements(gtid)
     attach = dialect.attach(node.host, node.port, stage.user, stage.password, tls=stage.tls)
     return [*statements, attach]
 

@@ -54,7 +54,7 @@ class Checks:
             try:
                 session.run("SET SESSION binlog_format = ROW")
             except ServerError as error:
-                if error.is_password_rejected:
+                if error.is_access_denied:
                     session.require(rights.SET_BINLOG_FORMAT_PRIVILEGES)
                 error.hint = (
                     f"binlog_format is {format_}, and an undo must set it to ROW for itself"

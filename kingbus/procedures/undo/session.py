@@ -248,7 +248,7 @@ class Session:
         except ServerError as error:
             error.hint = (
                 _ACCESS_DENIED_HINT
-                if error.is_password_rejected
+                if error.is_access_denied
                 else _HINTS_BY_ERROR_CODE.get(error.code, "")
             )
             raise

@@ -303,7 +303,7 @@ class _Dump:
             visible = self._relay.state.visible
             join_after = max(self._index, self._alone_until)
             rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
-            self.session.exclude_shadow_tables(self._relay.state.given_up)
+            self.session.skip_given_up_gtids(self._relay.state.given_up)
             moved = False
             for row in rows:
                 if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
@@ -539,7 +539,7 @@ class _Dump:
         """
         if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
-            self.session.exclude_shadow_tables(self._relay.state.given_up)
+            self.session.skip_given_up_gtids(self._relay.state.given_up)
             await self._sender.wait(self, asks=self._out.marks)
             await self._out.finish()
             return

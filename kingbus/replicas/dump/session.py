@@ -116,7 +116,7 @@ class DumpSession:
         """Decide where the dump starts; see `start.decide_dump_start`. Raises DumpRefusedError."""
         return decide_dump_start(self._request, state, caught_up=caught_up)
 
-    def exclude_shadow_tables(self, given_up: GtidSet) -> None:
+    def skip_given_up_gtids(self, given_up: GtidSet) -> None:
         """Make the dump skip the transactions that an operator declared lost (`given_up`). This
         takes effect with the next transaction, and only if the replica uses GTIDs.
         """
@@ -315,7 +315,7 @@ class DumpSession:
         assert self._window is not None
         self._inspected = None
         for place in self._window.places:
-            place.read(batch.list_name_ranges_before(row.row.packets))
+            place.read(batch.list_gtid_ranges_before(row.row.packets))
 
     def _is_before_position(self) -> bool:
         """Return whether the dump has yet to reach the MariaDB replica's position in some

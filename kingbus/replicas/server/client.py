@@ -331,10 +331,10 @@ class Client:
         try:
             with dump.registered():
                 if await dump.run():
-                    self._protocol.skip_to_position(dump.next_sequence)
+                    self._protocol.continue_at_sequence_id(dump.next_sequence)
                     await self._wire.send(self._protocol.end_dump())
         except MySQLError as error:
-            self._protocol.skip_to_position(dump.next_sequence)
+            self._protocol.continue_at_sequence_id(dump.next_sequence)
             await self._refuse_dump(error)
 
     async def _refuse_dump(self, error: MySQLError) -> None:

@@ -207,7 +207,7 @@ class AddressMonitor:
             self.read_only = pulse.read_only
             self._changed()
 
-    def record_database_damage(self) -> None:
+    def note_made_writable(self) -> None:
         """Record that a promotion has made the server writable, without waiting for the next
         poll.
         """

@@ -151,7 +151,7 @@ def main() -> None:
         phases=[Phase.explicit, Phase.generate],
         database=None,
         deadline=None,
-        suppress_health_check=[HealthCheck.answer_timeout_error],
+        suppress_health_check=[HealthCheck.too_slow],
     )
     settings.load_profile("mutate")
     gc.freeze()

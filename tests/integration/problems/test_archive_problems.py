@@ -173,7 +173,7 @@ def test_an_unencrypted_archive_can_be_switched_to_encryption(
     restart(encrypted)
     operator.was_told(operator.sees("archive-key"), "copy the file in archive.encrypt.key-file")
     assert set(archive.rglob("*")) == before
-    key.concatenate_layout(ClusterSecret.generate()).store(key_file)  # rotated meanwhile
+    key.with_successor(ClusterSecret.generate()).store(key_file)  # rotated meanwhile
     operator.is_ok(seconds=150)
 
     wait_archived(cluster, write_file())

@@ -533,7 +533,7 @@ class World:
         self.source_changed()
 
     def _do_break_dump(self, _rng: random.Random) -> None:
-        self.source.close_if_idle()
+        self.source.hang_up()
         self.source_changed()
 
     def _do_stop_start(self, _rng: random.Random) -> None:

@@ -430,7 +430,7 @@ class FakeReceiver:
     def reconnect_if_source_was_down(self) -> None:
         pass
 
-    def record_database_damage(self, _address: str) -> None:
+    def note_made_writable(self, _address: str) -> None:
         pass
 
     async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:

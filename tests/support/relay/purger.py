@@ -127,7 +127,7 @@ class Rig:
     def files(self) -> list[str]:
         return [row.served_name for row in self.node.state.files]
 
-    def get_needed_log_index(self, number: int) -> int:
+    def index_of(self, number: int) -> int:
         """The first index of the file with this number, from 1."""
         return self.node.state.files[number - 1].first_index
 

@@ -22,8 +22,8 @@ def test_packets_arrive_in_order_each_after_the_delay(moments):
     for number, at in enumerate(moments):
         link.take(number.to_bytes(4, "big"), at)
     assert link.next_at == moments[0] + 0.08
-    assert list(link.next_batch_time(moments[0])) == []
-    arrived = list(link.next_batch_time(moments[-1] + 0.08))
+    assert list(link.due(moments[0])) == []
+    arrived = list(link.due(moments[-1] + 0.08))
     assert [int.from_bytes(each, "big") for each in arrived] == list(range(len(moments)))
     assert link.next_at is None
 
@@ -33,7 +33,7 @@ def test_simulated_link_drops_packets_at_the_configured_loss_rate():
     link = way(loss=0.005)
     for _ in range(10_000):
         link.take(b"packet", 0.0)
-    assert 9920 < len(list(link.next_batch_time(1.0))) < 9980
+    assert 9920 < len(list(link.due(1.0))) < 9980
 
 
 def test_simulated_slow_link_queues_packets_and_drops_them_when_the_queue_is_long():
@@ -41,9 +41,9 @@ def test_simulated_slow_link_queues_packets_and_drops_them_when_the_queue_is_lon
     link = way(mb_per_second=1.0)
     for _ in range(300):
         link.take(bytes(1000), 0.0)
-    assert len(list(link.next_batch_time(0.0805))) == 0
-    assert len(list(link.next_batch_time(0.0815))) == 1
-    assert 95 <= len(list(link.next_batch_time(10.0))) <= 105
+    assert len(list(link.due(0.0805))) == 0
+    assert len(list(link.due(0.0815))) == 1
+    assert 95 <= len(list(link.due(10.0))) <= 105
 
 
 def packet(kind: int, size: int) -> bytes:

@@ -189,7 +189,7 @@ def test_login_works_when_the_key_file_already_contains_the_next_cluster_key(
 ) -> None:
     """The next key is already the first one in the file, and the cluster still has the other."""
     keys, node = tmp_path / "cluster.keys", tmp_path / "node.yaml"
-    secure.pair.secret.concatenate_layout(ClusterSecret.generate()).store(keys)
+    secure.pair.secret.with_successor(ClusterSecret.generate()).store(keys)
     node.write_text(
         f"{{name: n2, peer-url: 'http://localhost:1', admin-url: '{secure.url}', "
         f"data-dir: {tmp_path}, cluster-key-file: {keys}, auth: {{token-file: {token}}}}}"

@@ -422,7 +422,7 @@ def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() 
     """From 1, over packets sent outside, into the error that ends it."""
     conn = dumping()
     assert conn.next_sequence == 1
-    conn.skip_to_position(256)
+    conn.continue_at_sequence_id(256)
     error = conn.send_error(MySQLError(1236, "HY000", "gone"))
 
     assert error[3] == 0

@@ -211,7 +211,7 @@ def beats_in_transactions(replica: Replica) -> bool:
 
 
 @given(actions=st.lists(numbering, max_size=40), data=st.data())
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.answer_timeout_error])
+@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 def test_unread_and_copied_dumps_are_identical(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:

@@ -256,14 +256,14 @@ async def test_purging_files_after_an_open_file_that_fills_the_reserve_frees_no_
     may be at all, whatever files others hold behind it; not where a cut makes room."""
     rig = SharedLog(goes_on=True, size=5000)
     rig.reserve_for(73)
-    assert rig.row.first_index < rig.disk.usage().first_needed() <= rig.get_needed_log_index(5)
+    assert rig.row.first_index < rig.disk.usage().first_needed() <= rig.index_of(5)
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[4:])
         assert rig.purger.has_nothing_left_to_purge
         assert rig.row.cut_position == 0
     slow = SharedLog(goes_on=True)
     slow.reserve_for(73)
-    slow.node.held.command(Command(purge=Purge(first_index=slow.get_needed_log_index(5))))
+    slow.node.held.command(Command(purge=Purge(first_index=slow.index_of(5))))
     assert slow.first_needed() == slow.row.first_index
     assert not slow.purger.has_nothing_left_to_purge
 

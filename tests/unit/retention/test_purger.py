@@ -29,7 +29,7 @@ LATER = 4e9
 async def test_the_leader_purges_files_that_exceed_the_reserve(autojump_clock) -> None:
     """Whole files, as few as will do; the same again changes nothing."""
     rig = Rig()
-    rig.reserve_for(len(rig.node.held.log.entries) - rig.get_needed_log_index(2) + 4)
+    rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
     async with running(rig):
         await look()
         assert rig.files == rig.all[1:]
@@ -83,7 +83,7 @@ async def test_purge_honours_the_smaller_disk_reserve_of_a_catching_up_member(
 ) -> None:
     """Its log says nothing yet, and it has announced nothing."""
     rig = Rig(others=(SECOND,))
-    rig.reserve_for(len(rig.node.held.log.entries) - rig.get_needed_log_index(2) + 4)
+    rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
     said = {"first_needed": 1, "reserve_bytes": rig.disk.reserve, "replicas": []}
     rig.members.answers[SECOND] = lambda: Answer(json.dumps(said).encode())
     rig.disk.reserve = 1 << 30
@@ -94,7 +94,7 @@ async def test_purge_honours_the_smaller_disk_reserve_of_a_catching_up_member(
 async def test_purging_respects_the_member_with_the_least_space(autojump_clock) -> None:
     """By what it says of its own disk, and where it does not answer by the reserve it announced."""
     rig = Rig(others=(SECOND,))
-    rig.members.says(SECOND, first_needed=rig.get_needed_log_index(2))
+    rig.members.says(SECOND, first_needed=rig.index_of(2))
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[1:])
 
@@ -104,7 +104,7 @@ async def test_purging_respects_the_member_with_the_least_space(autojump_clock) 
         rig.members.answers[SECOND] = refuses
         await look()
         assert rig.files == rig.all[1:]
-        rig.reserve_for(len(rig.node.held.log.entries) - rig.get_needed_log_index(2) + 5)
+        rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 5)
         small, rig.disk.reserve = rig.disk.reserve, 1 << 30
         attributes = MemberAttributes(member_id=SECOND, reserve_bytes=small)
         rig.node.held.command(Command(member_attributes=attributes))
@@ -129,7 +129,7 @@ async def test_purging_by_age_waits_for_the_replicas_of_all_members(autojump_clo
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
     rig.attached = [("here", rig.all[2])]
-    rig.members.says(SECOND, replicas=[["there", rig.get_needed_log_index(2), 3500.0]])
+    rig.members.says(SECOND, replicas=[["there", rig.index_of(2), 3500.0]])
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[1:])
         rig.members.says(SECOND)
@@ -146,7 +146,7 @@ async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
     rig.attached = [("here", rig.all[2])]
-    rig.members.says(SECOND, replicas=[["there", rig.get_needed_log_index(2), 60.0]])
+    rig.members.says(SECOND, replicas=[["there", rig.index_of(2), 60.0]])
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[1:])
         for replica, error in (("here", ReplicaStillAttachedError), ("other", UnknownReplicaError)):
@@ -161,8 +161,8 @@ async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(
 async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autojump_clock) -> None:
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
-    promoted = [rig.node.state.source.source_uuid, rig.get_needed_log_index(2), 60.0]
-    rig.members.says(SECOND, replicas=[promoted, ["there", rig.get_needed_log_index(3), 60.0]])
+    promoted = [rig.node.state.source.source_uuid, rig.index_of(2), 60.0]
+    rig.members.says(SECOND, replicas=[promoted, ["there", rig.index_of(3), 60.0]])
     async with running(rig):
         await look(200)
         assert rig.files == rig.all[2:]
@@ -171,7 +171,7 @@ async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autoj
 async def test_forgetting_a_promoted_replica_hides_no_later_refusal(autojump_clock) -> None:
     rig = Rig(others=(SECOND,))
     source = rig.node.state.source.source_uuid
-    rig.members.says(SECOND, replicas=[[source, rig.get_needed_log_index(2), 60.0]])
+    rig.members.says(SECOND, replicas=[[source, rig.index_of(2), 60.0]])
     async with running(rig):
         await look(2.0)
         rig.members.says(SECOND)
@@ -183,7 +183,7 @@ async def test_forgetting_a_promoted_replica_hides_no_later_refusal(autojump_clo
 
 async def test_the_replicas_of_a_removed_channel_are_forgotten(autojump_clock) -> None:
     rig = Rig(others=(SECOND,))
-    index = rig.get_needed_log_index(2)
+    index = rig.index_of(2)
     rig.members.says(SECOND, replicas=[["there", index, 60.0], ["removed", index, 60.0, 5]])
 
     def handed_round() -> set[str]:
@@ -200,11 +200,11 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
     """Replicas that went away, by name; attached ones are waited for. Nothing is purged."""
     rig = Rig(others=(SECOND,))
     rig.attached = [("here", rig.all[2])]
-    gone = ["gone", rig.get_needed_log_index(2), 60.0, 0, "db7"]
-    rig.members.says(SECOND, replicas=[gone, ["new", rig.get_needed_log_index(4), 60.0]])
+    gone = ["gone", rig.index_of(2), 60.0, 0, "db7"]
+    rig.members.says(SECOND, replicas=[gone, ["new", rig.index_of(4), 60.0]])
     rig.node.lead()
-    archive = ["archive", rig.get_needed_log_index(2), 60.0]
-    rig.members.says(SECOND, replicas=[gone, archive, ["new", rig.get_needed_log_index(4), 60.0]])
+    archive = ["archive", rig.index_of(2), 60.0]
+    rig.members.says(SECOND, replicas=[gone, archive, ["new", rig.index_of(4), 60.0]])
     for wanted in (rig.all[3], LATER):
         (lost,) = await rig.purger.would_cut_off(wanted)
         assert (lost.need.replica, lost.need.host) == ("gone", "db7")
@@ -225,7 +225,7 @@ async def test_a_recovery_protects_the_files_up_to_its_end_from_purging(autojump
         await look()
         await rig.purger.purge_to(rig.all[3])
         assert rig.files == rig.all
-        rig.reserve_for(len(rig.node.held.log.entries) - rig.get_needed_log_index(2) + 4)
+        rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
         await look()
         assert rig.files == rig.all[1:]
         rig.node.held.command(Command(user_changes=UserChanges(dropped=["r"])))
@@ -245,13 +245,13 @@ async def test_the_leader_shares_known_replica_positions_with_all_members(autoju
     """So that whoever leads next waits for the same replicas."""
     rig = Rig(others=(SECOND,))
     rig.attached = [("here", rig.all[1])]
-    rig.members.says(SECOND, replicas=[["there", rig.get_needed_log_index(3), 5.0]])
+    rig.members.says(SECOND, replicas=[["there", rig.index_of(3), 5.0]])
     async with running(rig):
         await look()
         told = rig.members.told[-1]
     assert isinstance(told, dict)
     names = {name: index for name, index, _ in told["replicas"]}
-    assert names == {"here": rig.get_needed_log_index(2), "there": rig.get_needed_log_index(3)}
+    assert names == {"here": rig.index_of(2), "there": rig.index_of(3)}
 
 
 async def test_a_metric_warns_before_a_replica_is_cut_off(autojump_clock) -> None:
@@ -290,7 +290,7 @@ async def test_a_manual_purge_by_file_or_time_keeps_files_that_are_being_read(
         await rig.purger.purge_to("binlog.999999")
     await rig.purger.purge_to(rig.all[1])
     assert rig.files == rig.all[1:]
-    rig.members.says(SECOND, replicas=[["there", rig.get_needed_log_index(2), 1.0]])
+    rig.members.says(SECOND, replicas=[["there", rig.index_of(2), 1.0]])
     await rig.purger.purge_to(rig.all[3])
     assert rig.files == rig.all[2:]
     await look(10)
@@ -305,7 +305,7 @@ async def test_a_manual_purge_by_file_or_time_keeps_files_that_are_being_read(
 async def test_every_member_is_asked_for_its_attached_replicas(autojump_clock) -> None:
     """Who left a moment ago is not attached, although the files that they need are kept."""
     rig = Rig(others=(2,))
-    index = rig.get_needed_log_index(1)
+    index = rig.index_of(1)
     rig.attached = [("here", rig.files[0])]
     told = [["there", index, 0.0], ["gone", index, 0.5], ["of no channel", index, 0.0, 5]]
     rig.members.says(2, replicas=told)
@@ -319,7 +319,7 @@ async def test_every_member_is_asked_for_its_attached_replicas(autojump_clock) -
 
 async def test_a_slow_member_is_waited_for_before_a_channel_is_removed(autojump_clock) -> None:
     rig = Rig(others=(2,))
-    rig.members.says(2, replicas=[["there", rig.get_needed_log_index(1), 0.0]])
+    rig.members.says(2, replicas=[["there", rig.index_of(1), 0.0]])
     rig.members.answer_seconds = 3
     assert await rig.purger.replicas.fetch_attached_replicas(0) == ["there"]
 
@@ -370,6 +370,6 @@ async def test_a_follower_tells_the_others_once_that_a_replica_has_left(autojump
         rig.left.append(ReplicaDisconnect(replica="brief", host="h", file=rig.files[1]))
         await look(1.0)
         (told,) = rig.members.told
-        assert [each[:2] for each in told["replicas"]] == [["brief", rig.get_needed_log_index(2)]]
+        assert [each[:2] for each in told["replicas"]] == [["brief", rig.index_of(2)]]
         await look()
         assert len(rig.members.told) == 1

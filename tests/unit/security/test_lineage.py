@@ -26,7 +26,7 @@ from tests.support.issued import issue_to_client
 FIRST, SECOND = ClusterSecret.of(b"1" * 32), ClusterSecret.of(b"2" * 32)
 STEPS = [Authority.of(FIRST), Authority.of(FIRST, 7), Authority.of(SECOND), Authority.of(SECOND, 2)]
 """The generation has changed some times, then the key, then the generation again."""
-FORMER = tuple(before.concatenate_layout(after) for before, after in itertools.pairwise(STEPS))
+FORMER = tuple(before.with_successor(after) for before, after in itertools.pairwise(STEPS))
 NOW = Lineage(trust=Trust(secret=SECOND, generation=2), former=FORMER[::-1])
 
 

@@ -54,7 +54,7 @@ def test_trust_bundle_excludes_earlier_ca_generations() -> None:
 
 def test_the_former_key_is_accepted_until_every_member_has_the_next_key() -> None:
     """Whatever this member has already: one that is away has only the former."""
-    both = PRESENT.concatenate_layout(NEXT)
+    both = PRESENT.with_successor(NEXT)
     during = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
     begun = ClusterKey(key_id=NEXT.key_id, former_id=PRESENT.key_id, generation=3)
     before = ClusterKey(key_id=PRESENT.key_id, generation=3)

@@ -342,7 +342,7 @@ LogMachine.TestCase.settings = settings(
     max_examples=60,
     stateful_step_count=30,
     deadline=None,
-    suppress_health_check=[HealthCheck.answer_timeout_error],
+    suppress_health_check=[HealthCheck.too_slow],
 )
 TestLog = LogMachine.TestCase
 

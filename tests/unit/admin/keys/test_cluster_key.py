@@ -183,7 +183,7 @@ async def test_a_member_that_rebuilds_its_index_ignores_former_keys(
     """The member neither stops nor goes back to a key that the others refuse."""
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     node, file = rig.pair.n2.node, tmp_path / f"{rig.pair.n2.node.id:x}.key"
-    (former.concatenate_layout(present) if keeps_former else present).store(file)
+    (former.with_successor(present) if keeps_former else present).store(file)
     rebuilding = rig.keeper(rig.pair.n2, file if is_configured else None)
     node.applied, node.known_commit = 10, 20
     await rig.announce(former)
@@ -214,4 +214,4 @@ def test_ca_generation_of_a_removed_cluster_key_does_not_apply_to_the_new_key() 
     for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
         announced.generation = 3
         assert Trust.of(present, announced) == Trust(secret=present)
-        assert Trust.of(former.concatenate_layout(present), announced).generation == 3
+        assert Trust.of(former.with_successor(present), announced).generation == 3

@@ -381,13 +381,13 @@ async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: 
     await rig.settle()
     with pytest.raises(ConflictError, match="which is in use"):
         await rig.leader.rotation.rotate_key(RotateKey())
-    old.concatenate_layout(new).store(files[0])
+    old.with_successor(new).store(files[0])
     await rig.leader.keys.reload_key_file()
     await rig.settle()
     with pytest.raises(ConflictError, match=r"n2: key .* is not in cluster-key-file there"):
         await rig.leader.rotation.rotate_key(RotateKey())
 
-    old.concatenate_layout(new).store(files[1])
+    old.with_successor(new).store(files[1])
     await rig.other.keys.reload_key_file()
     await rig.settle()
     assert rig.other.keys.secret == old
