@@ -76,7 +76,7 @@ CALLER_SCOPE_KEY = "kingbus.caller"
 """The key in a request's ASGI scope that holds the authenticated `Caller`."""
 TLS_DETAILS_SCOPE_KEY = "kingbus.secured"
 """The key in a request's ASGI scope that holds the client's TLS details, as a
-`requirement.Secured`.
+`requirement.ConnectionTls`.
 """
 CERTIFICATE_FAULT_SCOPE_KEY = "kingbus.certificate_fault"
 """The key in a request's ASGI scope for a function that returns why the client's TLS certificate is

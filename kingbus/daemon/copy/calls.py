@@ -2,7 +2,7 @@
 
 | method | request, in JSON | reply |
 |---|---|---|
-| STANDING | nothing | a `Standing`, in JSON |
+| STANDING | nothing | a `DonorStatus`, in JSON |
 | OFFER | `token`, which names the offer from then on | the encoded `Offer` |
 | READ | `token`, `name`, `offset`, `length` | QUIET or BUSY, then at most `length` bytes |
 | END | `token`; `damaged`, the index of an entry that failed its check | nothing |

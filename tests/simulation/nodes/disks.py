@@ -193,7 +193,7 @@ class WatchedLog(LogStore):
         was_to_fail = "fdatasync" in self.errors
         perform()
         if self.durable.under_way is None:
-            return  # `write_steady` has left it to `write`
+            return  # `write_single_entry` has left it to `write`
         failed = was_to_fail and "fdatasync" not in self.errors
         assert not failed, "a sync has failed, and the write counts as durable"
         self.durable.under_way = None
