@@ -15,12 +15,12 @@ from tests.support.world import World
 pytestmark = pytest.mark.thorough
 
 PLACES = {
-    "span noter": "relay.noting:SpanNoter.step",
-    "journal": "admin.journal.writer:Journal._of_cluster",
+    "span noter": "relay.noting:SpanSummaryBuilder.step",
+    "journal": "admin.journal.writer:JournalWriter._of_cluster",
     "packer": "daemon.packer:SegmentPacker._is_due",
     "archiver": "archive.archiver:Archiver._note_end",
     "recoveries": "daemon.recoveries:RecoveryLeases.step",
-    "reload": "daemon.configured.reload:Reloading.reload",
+    "reload": "daemon.configured.reload:PasswordReloader.reload",
     "shared sender": "replicas.dump.shared_sender:SharedSender._send_heartbeats",
 }
 BUGS = """

@@ -77,7 +77,7 @@ NEED_MORE = {
     "source maintenance": "maintenance is off; a guard may take some seconds to make a restarted "
     "source writable",
     "source give-up": "gave up",
-    "instance add": "_say_now)",
+    "instance add": "_print_and_flush)",
     "instance seed": "say",
     "instance set": "has the priority",
     "replica forget": "is forgotten",

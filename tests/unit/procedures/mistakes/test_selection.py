@@ -77,7 +77,7 @@ def test_a_selection_that_may_be_incomplete_or_ambiguous_is_an_error(
     with pytest.raises(KingbusError, match=r"restarted or replaced at .*binlog\.000002"):
         selected(api, connection="7", **since)
     assert selected(api, connection="7", to=f"@{START + 13}", **since) == [11, 12]
-    monkeypatch.setattr(selection, "SELECTED_MAX", 6)
+    monkeypatch.setattr(selection, "SELECTED_TRANSACTIONS_MAX", 6)
     with pytest.raises(KingbusError, match="more than 6 transactions"):
         selected(api, **since)
     with AdminClient(api.url) as client:
