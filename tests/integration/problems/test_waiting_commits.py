@@ -144,7 +144,7 @@ def test_semi_sync_can_be_disabled_while_the_raft_leader_steps_down(world: World
         member = AnyMember(stack, leader.admin_url, None)
         account = Account(ADMIN_USER, Secret(ADMIN_PASSWORD))
         notes = switch_off(member, "", account, "", lose_majority)
-    assert "Repeat this when it is back" in notes[-1]
+    assert "until you have repeated this command" in notes[-1]
     assert spelling.of_source(source, "status") == "OFF"
 
 
