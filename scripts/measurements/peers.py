@@ -52,8 +52,9 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     if has_group and not oltp.is_installed():
         say(oltp.HOW_TO_INSTALL)
         return 1
-    go_kingbus = _find_go_kingbus(parser) if "relays" in parts else None
-    environment.fetch("modern", *([MYSQL_57] if "relays" in parts else []))
+    has_relays = "relays" in parts
+    go_kingbus = _find_go_kingbus(parser) if has_relays else None
+    environment.fetch("modern", *([MYSQL_57] if has_relays else []))
 
     began, load = time.monotonic(), os.getloadavg()[0]
     print(f"Disk: {disks.describe(given.directory)}. Cores: {len(os.sched_getaffinity(0))}.")
@@ -69,7 +70,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
                 failovers="failover" in parts,
             )
             print(f"\nBeside Group Replication\n{table.text()}", flush=True)
-        if "relays" in parts:
+        if has_relays:
             kinds = relay_kinds(go_kingbus)
             table = PeerTable(list(kinds), ratio_to=[name for name in kinds if name != KINGBUS])
             beside_relays.measure(
