@@ -42,7 +42,7 @@ def members(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("trial", TRIALS)
-def test_a_member_survives_a_fault_during_a_log_copy(
+def test_member_recovers_from_faults_injected_while_copying_the_raft_log_from_a_peer(
     members: Members, trial: Callable[..., None]
 ) -> None:
     matrix = Matrix()
@@ -106,7 +106,7 @@ def test_a_purge_at_the_donor_during_a_copy_does_not_damage_the_copy(members: Me
     assert members.judge("new", machine).outcome == "up"
 
 
-def test_a_member_that_received_a_copy_can_compress_its_log_and_act_as_a_donor(
+def test_member_built_from_a_log_copy_can_compress_its_log_and_serve_copies_to_peers(
     members: Members,
 ) -> None:
     first, second = members.clone("away"), members.clone("new")
@@ -119,7 +119,9 @@ def test_a_member_that_received_a_copy_can_compress_its_log_and_act_as_a_donor(
     assert members.judge("away", first).outcome == "up"
 
 
-def test_malformed_foreign_or_oversized_copy_offers_are_refused(members: Members) -> None:
+def test_log_copy_refuses_malformed_oversized_or_wrong_cluster_file_lists_from_a_peer(
+    members: Members,
+) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         offer = donor.offer
     key_id = "11" * 8 if FORMS[members.form] is PLAIN_LOG_ENCODING else ""
@@ -210,7 +212,7 @@ def test_interrupted_log_copy_fetches_purged_entries_from_a_second_donor(members
             assert members.finish("new", machine, donor).outcome == "up"
 
 
-def test_log_copy_missing_its_last_segment_refuses_to_start_with_the_donors_raft_vote(
+def test_log_copy_missing_its_last_segment_fails_at_startup_as_corrupt(
     members: Members,
 ) -> None:
     machine = members.clone("new")
@@ -234,7 +236,7 @@ def grow(node: Running, entries: list[Entry], last: int, rng: random.Random) -> 
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_resumed_log_copy_stores_overlapping_segments_without_duplicate_disk_usage(
+def test_resumed_log_copy_does_not_store_overlapping_segments_twice(
     tmp_path: Path, seed: int
 ) -> None:
     """The donor's log also grows, and may be packed, between two attempts."""

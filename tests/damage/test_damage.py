@@ -46,7 +46,9 @@ def test_a_member_with_damaged_files_starts_or_refuses_but_never_serves_wrong_by
     assert any(kind.startswith("database ") for kind in kinds)
 
 
-def test_the_damage_checker_detects_lost_writes_and_wrong_events(tmp_path: Path) -> None:
+def test_fault_injection_checker_detects_lost_writes_and_wrong_binlog_events(
+    tmp_path: Path,
+) -> None:
     """A member that forgot its last write, or shows another event, does not pass."""
     history, promised = SMALL, Promised()
     live(Machine(tmp_path / "whole"), history, promised)
@@ -58,7 +60,7 @@ def test_the_damage_checker_detects_lost_writes_and_wrong_events(tmp_path: Path)
     assert look(Machine(tmp_path / "whole"), other, promised).outcome == "wrong"
 
 
-def test_the_damage_checker_reports_lost_writes_in_an_older_copy_of_the_directory(
+def test_fault_injection_checker_reports_lost_writes_in_an_outdated_data_directory(
     tmp_path: Path,
 ) -> None:
     """By itself it looks sound, so the others have to notice: see test_bootstrap and test_node."""
@@ -71,7 +73,9 @@ def test_the_damage_checker_reports_lost_writes_in_an_older_copy_of_the_director
     )
 
 
-def test_injected_damage_covers_every_part_of_a_segment(tmp_path: Path) -> None:
+def test_damage_injector_corrupts_every_header_and_body_type_of_a_log_segment(
+    tmp_path: Path,
+) -> None:
     """What the table claims to have tried."""
     live(Machine(tmp_path), made(), Promised())
     kinds = {damage.kind for damage in damages(tmp_path, seed=0, each=1)}

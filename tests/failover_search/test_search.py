@@ -17,7 +17,7 @@ def test_failover_model_keeps_its_invariants_under_any_two_faults(scenario):
     assert not violations, "\n".join(map(str, violations.values()))
 
 
-def test_model_checker_finds_short_counterexample_if_restarted_source_stays_read_only():
+def test_model_checker_reports_a_restarted_source_that_is_never_made_writable():
     def tend(*arguments):
         do = rule.tend(*arguments)
         return rule.Do.WATCH if do is rule.Do.OPEN else do

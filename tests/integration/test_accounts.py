@@ -21,7 +21,7 @@ def sql(node: KingbusNode, account: str, statement: str) -> None:
         cursor.execute(statement)
 
 
-def test_an_account_works_on_every_node_and_its_actions_are_audited(
+def test_new_account_can_log_in_on_every_node_and_its_changes_are_audit_logged(
     world: World, tmp_path: Path
 ) -> None:
     """Whichever node is asked, and after the leader is gone; its role holds in each place."""

@@ -212,7 +212,7 @@ def test_adoption_restores_the_original_source_if_the_sql_thread_fails(world: Wo
     scene.await_balance(replica)
 
 
-def test_adoption_creates_a_new_user_if_another_channel_has_the_same_replica_server_id(
+def test_replica_adoption_does_not_reuse_the_replication_user_of_another_channel(
     world: World,
 ):
     scene = Scene(world, MARIADB)

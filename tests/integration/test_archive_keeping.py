@@ -26,7 +26,7 @@ def done(node: KingbusNode, *words: str) -> str:
     return command.stdout
 
 
-def test_old_archived_files_are_deleted_unless_a_backup_needs_them(
+def test_archive_retention_deletes_old_binlogs_unless_a_recorded_backup_needs_them(
     world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The backup is then served all that it lacks, through another member than the one that

@@ -171,7 +171,7 @@ def _pretend_newer_format(directory: Path) -> Path:
     return file
 
 
-def test_a_join_with_an_unknown_name_or_url_is_refused(world: World) -> None:
+def test_node_with_a_name_or_peer_url_unknown_to_the_cluster_cannot_join(world: World) -> None:
     """A joiner whose name or URL the cluster does not know is told so, and the cluster goes on."""
     cluster = world.cluster(lasting_leader=True)
     leader = cluster.leader()
@@ -279,7 +279,7 @@ def test_garbage_on_the_replica_port_closes_only_that_connection(
         assert attached.seen.faults == []
 
 
-def test_unsupported_statements_and_impossible_dumps_get_mysql_errors(
+def test_unsupported_sql_and_unservable_binlog_dump_requests_get_mysql_errors(
     world: World, modern: Installation
 ) -> None:
     """An unknown statement leaves the connection open; an impossible dump gets error 1236."""
@@ -340,7 +340,9 @@ def test_all_configuration_errors_are_reported_at_once_with_exit_status_2(world:
     assert "nothing.yaml" in missing.stderr
 
 
-def test_passwords_never_appear_in_plain_text(world: World, modern: Installation) -> None:
+def test_passwords_never_appear_in_data_directories_logs_status_or_the_process_list(
+    world: World, modern: Installation
+) -> None:
     """Neither password appears in a data directory, a log, a status or the list of processes."""
     source, cluster = world.relayed(modern, log_level="debug")
     with pytest.raises(pymysql.err.OperationalError):

@@ -183,7 +183,7 @@ def test_two_channels_survive_kills_restarts_and_snapshots(
     assert names[""]["executed_gtid_set"] != names["two"]["executed_gtid_set"]
 
 
-def test_a_failure_in_one_channel_does_not_affect_the_other(
+def test_source_outage_in_one_replication_channel_does_not_affect_another_channel(
     world: World, modern: Installation
 ) -> None:
     """The source of one is gone, and that of the other goes on; by the command line."""

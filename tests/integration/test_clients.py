@@ -12,7 +12,9 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_a_row_event_client_receives_every_change(world: World, modern: Installation) -> None:
+def test_python_mysql_replication_receives_every_row_change_across_a_leader_failure(
+    world: World, modern: Installation
+) -> None:
     """python-mysql-replication in each way, over a killed leader: what it tells is the source's."""
     (reader,) = [each for each in READERS if each.name == "pymysqlreplication"]
     row = try_reader(reader, Scene(world, modern, old_tables=True), say)

@@ -43,7 +43,7 @@ def stored_after(node: KingbusNode, position: int) -> list[tuple[Any, ...]]:
     return found
 
 
-def test_a_prefilled_log_matches_what_a_receiver_stores_and_the_cluster_resumes(
+def test_benchmark_log_generator_writes_the_same_raft_log_as_a_live_receiver(
     world: World, modern: Installation
 ) -> None:
     source, filled = world.relayed(modern)

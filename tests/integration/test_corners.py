@@ -68,7 +68,7 @@ def wait_for_newest(reader: RawReader, source: MySQLServer) -> None:
     )
 
 
-def test_dumps_by_position_are_identical_to_those_of_the_source(
+def test_file_position_dumps_from_the_relay_match_those_from_the_source(
     world: World, installation: Installation
 ) -> None:
     """From each event of a file, its first and its last byte, and where nothing begins: the same
@@ -122,7 +122,7 @@ _thorough = functools.partial(pytest.param, marks=pytest.mark.thorough)
     ],
     ids=["same", "other id", "other uuid", "no uuid", "no uuid, other id", "one without"],
 )
-def test_a_second_dump_ends_the_first_only_if_it_is_from_the_same_replica(
+def test_new_binlog_dump_disconnects_an_older_dump_only_if_from_the_same_replica(
     world: World, modern: Installation, older: Any, newer: Any, ends: bool
 ) -> None:
     """A second dump of the same replica ends the first, in MySQL's words; of others it does not."""
@@ -204,7 +204,7 @@ def clients(node: KingbusNode) -> int:
 
 
 @pytest.mark.parametrize("vanish", [socket.socket.close, reset], ids=["closes", "resets"])
-def test_stalled_readers_block_nobody_and_disconnected_readers_are_dropped(
+def test_stalled_binlog_readers_do_not_block_others_and_are_dropped_on_disconnect(
     world: World, modern: Installation, vanish: Callable[[socket.socket], None]
 ) -> None:
     """One that takes nothing holds up nobody and costs no memory; gone, it is forgotten at once."""

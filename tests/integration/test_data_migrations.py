@@ -156,7 +156,7 @@ def saved_keys(report: dict[str, Any], table: str) -> list[int]:
 
 
 @flavors
-def test_undo_and_recovery_refuse_a_dependent_backfill_without_accept_dependent(
+def test_undo_and_recovery_need_accept_dependent_if_later_writes_used_the_bad_data(
     world: World, installed
 ) -> None:
     site, mistakes = Site(world, installed(), list(DEPENDENT)), []
@@ -177,7 +177,7 @@ def test_undo_and_recovery_refuse_a_dependent_backfill_without_accept_dependent(
 
 
 @flavors
-def test_recovery_is_reported_inexact_after_a_bulk_update_but_not_a_harmless_one(
+def test_recovery_skipping_a_bulk_update_is_inexact_but_skipping_a_harmless_one_is_not(
     world: World, installed
 ) -> None:
     site = Site(world, installed(), ["harmless", "bulk"])
@@ -249,7 +249,9 @@ def test_recovery_that_skips_a_delete_on_a_keyless_table_is_reported_inexact(
 
 
 @pytest.mark.thorough
-def test_a_trigger_on_the_checksum_table_stops_a_recovery_of_one_table(world: World) -> None:
+def test_single_table_recovery_fails_if_percona_checksums_has_a_trigger_on_that_table(
+    world: World,
+) -> None:
     site = Site(world, mariadb(), [])
     for server in site.source, site.restored:
         server.execute("SET sql_log_bin = 0")

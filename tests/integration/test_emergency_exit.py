@@ -77,7 +77,7 @@ def test_guard_fails_over_once_the_relay_returns_if_the_source_died_during_the_o
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
 
 
-def test_the_emergency_exit_explains_making_a_source_writable_and_refuses_a_replica(
+def test_emergency_semi_sync_off_refuses_replicas_and_explains_how_to_enable_writes(
     world: World,
 ) -> None:
     with ExitStack() as stack:

@@ -84,7 +84,9 @@ def test_a_filtered_replica_can_never_become_the_source(
 
 
 @thorough
-def test_the_record_of_filtered_replicas_survives_a_restore_from_the_archive(world: World) -> None:
+def test_list_of_table_filtered_replicas_survives_restoring_the_cluster_from_archive(
+    world: World,
+) -> None:
     source = world.server(servers.modern(), "source", server_id=1)
     replica = world.server(servers.modern(), "replica", server_id=2)
     archive = world.directory / "archive"

@@ -175,7 +175,7 @@ def test_find_lists_all_changes_of_a_table_from_a_node_or_the_archive(
 
 
 @mysql_56_is_thorough
-def test_find_lists_every_kind_of_transaction_once_at_its_binlog_position(
+def test_binlog_find_reports_each_transaction_type_once_at_its_binlog_position(
     world: World, installation: Installation
 ) -> None:
     """Every kind that a source can log is found once, where SHOW BINLOG EVENTS has it."""

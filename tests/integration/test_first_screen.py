@@ -25,7 +25,7 @@ _ACTIONS = {
 """The beginnings of the actions for the databases: one for each cause, the most useful first."""
 
 
-def test_status_command_and_web_page_explain_each_failure_scenario(world: World) -> None:
+def test_status_command_and_web_page_explain_each_simulated_cluster_failure(world: World) -> None:
     """Without a browser the terminal is still checked, and only then the test counts as skipped."""
     no_browser = None
     with contextlib.closing(operator_scenes(world)) as walk:

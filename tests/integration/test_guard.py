@@ -69,7 +69,9 @@ def test_guard_fails_over_only_if_a_majority_of_nodes_cannot_reach_the_source(
 
 
 @pytest.mark.thorough
-def test_guards_fence_a_writable_former_source_and_notice_locked_candidates(tmp_path: Path) -> None:
+def test_guard_sets_a_restarted_old_source_read_only_and_detects_locked_out_candidates(
+    tmp_path: Path,
+) -> None:
     """A former source that starts writable is fenced, and "ready" ends with the relay's login."""
     with _site("mariadb", tmp_path) as site:
         rounds.perform(site, Fault(flavor="mariadb", kind=faults.KILL))

@@ -76,7 +76,7 @@ def test_guard_chooses_failover_candidates_by_approval_and_priority(world: World
         assert not stranger.has(ADMIN_PASSWORD)
 
 
-def test_source_set_by_an_operate_role_user_is_not_automatically_approved(world: World) -> None:
+def test_source_set_by_a_non_admin_user_is_not_auto_approved_for_guard_logins(world: World) -> None:
     cluster = world.cluster(count=1)
     node = cluster.leader()
     node.ask("POST", "/users", {"name": OPERATOR[0], "role": "operate", "password": OPERATOR[1]})
@@ -102,7 +102,9 @@ def test_source_set_by_an_operate_role_user_is_not_automatically_approved(world:
 
 
 @pytest.mark.parametrize("has_tls", [True, False])
-def test_no_command_sends_the_password_to_an_unverified_server(world: World, has_tls: bool) -> None:
+def test_no_command_sends_the_admin_password_to_an_unverified_mysql_server(
+    world: World, has_tls: bool
+) -> None:
     node = world.cluster(count=1).leader()
     environment = {
         "KINGBUS_ADMIN": node.admin_url,

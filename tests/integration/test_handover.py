@@ -19,7 +19,7 @@ def reach(cluster):
     return cluster.leader().ask("POST", "/binlog/syncer/guard/report", {"name": "g"})["reach"]
 
 
-def test_leader_transfer_handles_a_slow_leader_and_a_frozen_or_waiting_source(world):
+def test_raft_leadership_transfer_works_with_a_slow_leader_or_a_frozen_source(world):
     spelling = new_names()
     source = world.server(
         spelling.installation, "source", server_id=1, extra=spelling.source_settings

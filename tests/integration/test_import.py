@@ -281,7 +281,7 @@ def test_import_of_a_server_data_directory_skips_relay_logs_and_notes_crashes(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_last", [False, True])
-def test_import_accepts_binlogs_that_contain_only_their_first_event(
+def test_import_accepts_binlogs_with_only_a_format_description_event(
     world: World, *, is_last: bool
 ) -> None:
     """An idle MySQL 5.6 without GTIDs leaves one when it is killed."""

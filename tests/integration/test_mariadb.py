@@ -259,7 +259,7 @@ async def test_stored_binlogs_equal_those_that_mariadb_wrote(
             assert pull.node.state.flavor == "mariadb"
 
 
-async def test_an_empty_relay_starts_at_the_configured_position(
+async def test_empty_relay_starts_replicating_from_the_configured_mariadb_gtid_position(
     mariadb: Installation, tmp_path: Path
 ) -> None:
     """Behind what was purged, at a position in the middle of a file, and at the end."""
@@ -370,7 +370,7 @@ def gtids_before(file: str, position: int, **login: Any) -> str:
     return found.decode() if isinstance(found, bytes) else str(found)
 
 
-def test_a_replica_position_in_an_unknown_domain_is_checked_when_the_domain_appears(
+def test_replica_gtid_in_an_unknown_domain_is_validated_once_the_source_uses_the_domain(
     world: World, mariadb: Installation
 ) -> None:
     """The replica is told; nothing is left out in silence."""

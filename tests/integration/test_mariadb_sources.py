@@ -32,7 +32,9 @@ def insert(source: MySQLServer, number: int, domain: int) -> str:
     return str(source.value("SELECT @@last_gtid"))
 
 
-def test_each_gtid_domain_has_its_own_end_position(world: World, mariadb: Installation) -> None:
+def test_relay_tracks_the_gtid_position_of_each_mariadb_domain_separately(
+    world: World, mariadb: Installation
+) -> None:
     """The relay begins between two domains, goes on when a third was deleted at the source and the
     source started again, and behind a gap that an operator accepted."""
     source = world.server(mariadb, "source", server_id=1)

@@ -76,7 +76,7 @@ def test_many_idle_connections_on_every_port_do_not_block_the_node(
 
 
 @pytest.mark.parametrize("visits", [1500, pytest.param(10_000, marks=pytest.mark.thorough)])
-def test_misbehaving_clients_do_not_affect_other_clients(
+def test_misbehaving_clients_do_not_end_other_dumps_or_leak_memory_or_connections(
     world: World, modern: Installation, visits: int
 ) -> None:
     """No dump ends, no memory and no connection stays, and everything is answered afterwards.

@@ -81,7 +81,7 @@ EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 ANA = {"...": ADMIN_PASSWORD, "ana": ADMIN_USER}
 
 
-def test_every_manual_page_with_commands_is_covered_by_a_test() -> None:
+def test_every_documentation_page_with_commands_is_covered_by_a_test() -> None:
     pages = {page for page in SECTIONS if typed_parts(text_of(page))}
     shown = sum(len(typed_parts(chapter.read_text())) for chapter in PAGES.glob("*.md"))
     assert shown == sum(len(typed_parts(text_of(page))) for page in pages)
@@ -119,7 +119,7 @@ def follows(replica: MySQLServer, source: MySQLServer) -> None:
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_channels_accounts_and_certificates_work(
+def test_documented_commands_for_channels_accounts_and_certificates_run_successfully(
     world: World, modern: Installation
 ) -> None:
     """Channels, passwords, accounts and certificates."""
@@ -204,7 +204,7 @@ def follow_accounts(
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_replicas_backups_and_the_archive_work(
+def test_documented_commands_for_replicas_backups_and_the_archive_run_successfully(
     world: World, modern: Installation
 ) -> None:
     """Replicas, backups and the archive, a mistake, and the loss of everything."""
@@ -346,7 +346,7 @@ def follow_disaster(reader: Reader, machines: Machines, source: MySQLServer) -> 
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_relay_tiers_and_source_changes_work(
+def test_documented_commands_for_chained_relays_and_source_failover_run_successfully(
     world: World, modern: Installation
 ) -> None:
     """A second tier of relays, replicas that become the source, lost and stray transactions."""
@@ -456,7 +456,9 @@ def wait_for_gtids(machines: Machines, source: MySQLServer) -> None:
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_the_guard_work(world: World, modern: Installation) -> None:
+def test_documented_guard_setup_fails_over_from_a_dead_source_automatically(
+    world: World, modern: Installation
+) -> None:
     """The page leads from two empty servers to a guard that replaces a dead source."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -503,7 +505,9 @@ def test_manual_commands_for_the_guard_work(world: World, modern: Installation) 
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_uninstalling_work(world: World, modern: Installation) -> None:
+def test_documented_uninstall_steps_keep_the_source_and_its_replica_working(
+    world: World, modern: Installation
+) -> None:
     """A semi-sync source goes on committing without the relay, and its replica follows."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -526,7 +530,9 @@ def test_manual_commands_for_uninstalling_work(world: World, modern: Installatio
 
 
 @pytest.mark.thorough
-def test_manual_commands_for_mariadb_work(world: World, mariadb: Installation) -> None:
+def test_documented_sql_statements_attach_a_mariadb_replica_to_the_relay(
+    world: World, mariadb: Installation
+) -> None:
     """A replica is attached."""
     source = world.server(mariadb, "source", server_id=1)
     workload.make_tables(source)

@@ -92,7 +92,7 @@ def switch_over_with_interruptions(estate: Estate, log: Path) -> None:
     "name",
     [MYSQL_9, pytest.param(MARIADB, marks=thorough), pytest.param(MYSQL_57, marks=thorough)],
 )
-def test_replicas_are_promoted_after_a_switchover_a_freeze_and_a_crash(
+def test_promote_makes_a_replica_the_source_after_a_switchover_freeze_or_crash(
     world: World, name: str
 ) -> None:
     """As planned but interrupted, after a freeze and after a crash; the first source returns."""

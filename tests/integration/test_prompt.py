@@ -12,7 +12,7 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_the_manuals_commands_create_a_first_administrator_who_can_log_in(world: World) -> None:
+def test_documented_commands_create_the_first_admin_account_and_it_can_log_in(world: World) -> None:
     """As written, but for address and password: a login with the client's default settings."""
     page = (installations.REPOSITORY / "docs/operating/interfaces.md").read_text()
     (start,) = re.findall(r"kingbus (server start .*--admin-user)", page)

@@ -33,7 +33,7 @@ def follow(replica: MySQLServer, node: KingbusNode, **how: object) -> None:
 @pytest.mark.parametrize(
     ("compression", "tls"), [("", False), ("", True), ("zlib", False), ("zstd", True)]
 )
-def test_every_kind_of_event_reaches_a_replica(
+def test_every_binlog_event_type_reaches_a_replica_with_and_without_tls_and_compression(
     world: World, modern: Installation, compression: str, tls: bool
 ) -> None:
     """Files are the source's byte for byte, and the replica has what the source has.

@@ -117,7 +117,7 @@ async def test_the_receiver_resumes_across_checksum_changes_and_positions_beyond
             assert algorithms[-4:] == [0, 1, 0, 1]
 
 
-async def test_receiver_errors_that_need_an_operator_are_reported_in_one_sentence(
+async def test_permanent_source_errors_such_as_a_wrong_password_give_a_one_sentence_message(
     modern, tmp_path
 ) -> None:
     """Wrong password, TLS, gtid_mode, own uuid, purged logs, a source that lost its log."""
@@ -202,7 +202,9 @@ async def test_receiver_errors_that_need_an_operator_are_reported_in_one_sentenc
             await in_thread(source.execute, "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'nowhere'")
 
 
-async def test_start_from_now_records_a_gap_in_the_first_binlog(modern, tmp_path) -> None:
+async def test_start_from_now_records_the_skipped_start_of_the_first_binlog_as_a_gap(
+    modern, tmp_path
+) -> None:
     """`start_from: now` begins inside a file; another source gets a new epoch, nothing twice."""
     with (
         MySQLServer(modern, tmp_path / "one", server_id=11, is_lean=True) as one,

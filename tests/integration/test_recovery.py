@@ -125,7 +125,7 @@ def target_status(server: MySQLServer) -> TargetStatus:
         target.close()
 
 
-def test_a_backup_of_a_promoted_mariadb_needs_its_gtids_given_explicitly(
+def test_recovery_from_a_promoted_mariadb_servers_backup_requires_explicit_backup_gtids(
     world: World, mariadb: Installation
 ) -> None:
     """It says that it has what it replicated before, and nothing of what it wrote since."""

@@ -25,7 +25,9 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
 
 
 @pytest.mark.mysql
-def test_following_a_recovery_hint_yields_the_correct_data(pool: Pool, tmp_path: Path) -> None:
+def test_following_the_hint_of_a_refused_recovery_restores_the_correct_data(
+    pool: Pool, tmp_path: Path
+) -> None:
     outcome = perform(Incident.of(CUT_OFF), pool, tmp_path / "drill")
 
     assert not outcome.violation
@@ -33,7 +35,7 @@ def test_following_a_recovery_hint_yields_the_correct_data(pool: Pool, tmp_path:
 
 
 @pytest.mark.mysql
-def test_the_drill_checker_rejects_wrong_data_and_needless_warnings(
+def test_recovery_test_checker_rejects_wrong_data_and_unnecessary_warnings(
     pool: Pool, tmp_path: Path
 ) -> None:
     incident = Incident.quiet(INDEPENDENT_ROWS)

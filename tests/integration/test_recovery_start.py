@@ -80,7 +80,7 @@ class Scene:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_recovery_refuses_a_server_only_if_its_rows_do_not_match_its_gtid_set(
+def test_recovery_refuses_a_restored_server_whose_rows_contradict_its_gtid_executed(
     world: World, flavor: str
 ) -> None:
     scene = Scene(world, flavor)
@@ -154,7 +154,9 @@ def test_recovery_refuses_a_server_only_if_its_rows_do_not_match_its_gtid_set(
     assert "has reached" in scene.recover("--backup-gtids", monday, *end).stdout
 
 
-def test_hints_for_gtid_holes_reloaded_backups_and_memory_tables_work(world: World) -> None:
+def test_recovery_hints_for_gtid_holes_reloaded_backups_and_memory_tables_fix_the_error(
+    world: World,
+) -> None:
     """Each hint is followed as it is printed."""
     scene = Scene(world, "mysql")
     hole = scene.write("CREATE DATABASE shop", "DROP TABLE IF EXISTS shop.t")
@@ -332,7 +334,7 @@ def test_recovery_checks_the_restored_server_for_effects_of_the_bad_transaction(
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_the_rows_of_skipped_transactions_are_checked_on_the_server(
+def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_server(
     world: World, flavor: str
 ) -> None:
     scene = Scene(world, flavor)
@@ -390,7 +392,7 @@ def test_the_rows_of_skipped_transactions_are_checked_on_the_server(
         assert "holds exactly" in said, said
 
 
-def test_recovery_makes_no_claim_about_rows_that_it_cannot_check(world: World) -> None:
+def test_recovery_does_not_report_unverifiable_rows_as_verified(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(
         "CREATE DATABASE shop",

@@ -188,7 +188,7 @@ def rebuilds(pair: Pair, old: MySQLServer, printed: str) -> None:
 
 
 @pytest.mark.parametrize("name", [pytest.param(MYSQL_9, marks=thorough), MARIADB, *OTHERS])
-def test_rejoin_rewinds_the_old_source_exactly_or_prints_rebuild_steps(
+def test_rejoin_rolls_back_the_old_sources_extra_transactions_or_prints_rebuild_steps(
     world: World, name: str
 ) -> None:
     pair = with_schema(world, name)
@@ -209,7 +209,7 @@ def test_rejoin_rewinds_the_old_source_exactly_or_prints_rebuild_steps(
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB, MYSQL_80, MYSQL_57])
-def test_rejoin_refuses_an_inexact_rewind_and_leaves_the_server_unchanged(
+def test_rejoin_leaves_the_old_source_unchanged_if_it_cannot_roll_back_exactly(
     world: World, name: str
 ) -> None:
     pair = with_schema(world, name)

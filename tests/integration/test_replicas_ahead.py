@@ -32,7 +32,7 @@ def heartbeats(replica: MySQLServer, flavor: str) -> int:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_replicas_moved_to_a_lagging_relay_wait_for_it(
+def test_replicas_ahead_of_the_relay_stay_connected_until_the_relay_catches_up(
     world: World, modern: Installation, mariadb: Installation, flavor: str
 ) -> None:
     """By GTID and by position, at a follower, on one connection each."""

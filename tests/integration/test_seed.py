@@ -99,7 +99,9 @@ def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_a_server_seeded_from_a_suspect_donor_is_suspect_too(world: World, name: str) -> None:
+def test_server_cloned_from_a_replica_with_possible_data_loss_inherits_the_warning(
+    world: World, name: str
+) -> None:
     pair = Pair(world, name)
     pair.check()
     (donor,), node = pair.replicas, pair.cluster.leader()
@@ -152,7 +154,7 @@ def test_seed_refuses_a_donor_replica_that_is_missing_a_table(world: World) -> N
 
 
 @thorough
-def test_seed_killed_at_any_step_can_be_rerun(world: World) -> None:
+def test_replica_seeding_can_be_rerun_after_being_killed_at_any_step(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     server = pair.stray("CREATE TABLE own (id INT PRIMARY KEY)")
     words = ["instance", "seed", address(server), *login(pair)]

@@ -153,7 +153,7 @@ def test_later_writes_of_a_mariadb_server_do_not_hide_an_errant_one(
         pytest.param("5.7", ("ROW", "ROW"), marks=pytest.mark.thorough),
     ],
 )
-def test_the_same_transaction_logged_differently_by_a_replica_counts_as_equal(
+def test_history_check_accepts_the_same_transaction_in_another_binlog_format(
     world: World, installed: str, formats: tuple[str, str]
 ) -> None:
     """These servers have no commit times. One that wrote something else under a GTID differs."""
@@ -216,7 +216,7 @@ def test_the_relay_follows_a_load_balancer_that_alternates_between_servers(
         balancer.cut()
 
 
-def test_commits_count_as_unsafe_after_a_timeout_or_while_another_replica_acks(
+def test_commits_count_as_unsafe_after_a_semi_sync_timeout_or_if_another_replica_acks(
     world: World, mariadb: Installation
 ) -> None:
     """It is void while another replica acknowledges, and after a timeout."""

@@ -22,7 +22,7 @@ def pulls_from(node: KingbusNode) -> str:
     return str(now["current_addr"]) if now["status"] == "running" else ""
 
 
-def test_the_relay_follows_a_group_given_the_address_of_only_one_member(
+def test_relay_discovers_all_group_replication_members_from_one_members_address(
     world: World, modern: Installation
 ) -> None:
     """That one is stopped, and still answers: it would look like a source on which nothing happens.

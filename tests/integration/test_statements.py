@@ -413,7 +413,7 @@ CHECKSUMS = ("'CRC32'", "'crc32'", "'NONE'", "'ALL'", "'no such'", "''", "0", "1
 """What clients were seen to say, and what else they may."""
 
 
-def test_each_client_checksum_setting_gets_the_same_events_as_from_the_source(
+def test_each_binlog_checksum_setting_gets_the_same_events_from_relay_and_source(
     world: World, modern: Installation
 ) -> None:
     """Each value gets the events that the source sends for it, with or without checksums."""
@@ -465,7 +465,7 @@ def test_table_copy_tools_get_an_error_that_explains_the_relay(
 @pytest.mark.parametrize(
     ("same", "shapes"), [(SAME, SHAPES), (TOOLS, SHAPES_OF_TOOLS)], ids=["readers", "tools"]
 )
-def test_relay_returns_the_same_statement_results_as_its_source(
+def test_relay_and_source_return_the_same_columns_rows_and_errors_for_client_queries(
     world: World, modern: Installation, same: tuple[str, ...], shapes: tuple[str, ...]
 ) -> None:
     """Columns, their types, rows and errors, statement by statement on one connection each."""

@@ -65,7 +65,7 @@ def assert_mostly_steady(
     wait_for(is_steady, what="a round on the steady path", seconds=120, explain=lambda: rounds[-5:])
 
 
-def test_the_fast_path_is_used_with_encryption_tls_a_named_channel_and_a_dead_member(
+def test_commit_fast_path_is_used_with_encryption_tls_a_named_channel_and_a_dead_member(
     world: World,
 ) -> None:
     """All at once, because any of them alone would keep its step from the steady path."""
@@ -113,7 +113,7 @@ def test_the_fast_path_is_used_with_encryption_tls_a_named_channel_and_a_dead_me
         pytest.param(new_names, 1, {}, id="mysql-alone", marks=pytest.mark.thorough),
     ],
 )
-def test_the_fast_path_is_used_on_single_nodes_and_with_mariadb(
+def test_commit_fast_path_is_used_on_a_single_node_and_with_a_mariadb_source(
     world: World, names: Callable[[], Spelling], count: int, at_rest: dict[str, str]
 ) -> None:
     spelling = names()
@@ -132,7 +132,7 @@ def test_the_fast_path_is_used_on_single_nodes_and_with_mariadb(
 
 
 @pytest.mark.thorough
-def test_finite_binlog_reads_include_the_last_commit_or_warn_that_they_may_not(
+def test_non_blocking_binlog_reads_include_the_latest_commit_or_print_a_warning(
     world: World,
 ) -> None:
     """A follower without readers has not heard of it, and a killed node had deferred rows."""

@@ -67,7 +67,9 @@ def waiting(source, cluster, connection, statement):
         running.result()
 
 
-def test_a_spare_connection_reads_the_same_source_settings_as_a_new_connection(world, installation):
+def test_pre_opened_source_connection_reads_the_same_variables_as_a_new_connection(
+    world, installation
+):
     """Also of settings that have changed since it logged in."""
     source = world.server(installation, "source", server_id=1)
 

@@ -12,7 +12,7 @@ from tests.support.world import World
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 
 
-def test_a_trial_restore_does_not_replace_the_original_cluster_at_the_source(
+def test_test_restore_of_a_cluster_does_not_disconnect_the_live_cluster_from_the_source(
     world: World, modern: Installation
 ) -> None:
     """Although it has the same drawn identity, and is asked for semi-sync."""

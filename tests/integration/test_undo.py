@@ -856,7 +856,7 @@ def old() -> Installation:
 @pytest.mark.parametrize(
     "installed", [modern, *(pytest.param(s, marks=pytest.mark.thorough) for s in (mariadb, old))]
 )
-def test_undo_reverts_or_refuses_each_scenario_as_expected(
+def test_undo_command_reverts_supported_transactions_and_refuses_unsafe_transactions(
     world: World, installed: Callable[[], Installation]
 ) -> None:
     """The cases share one server."""

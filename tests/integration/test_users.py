@@ -94,7 +94,9 @@ def order(on: "pymysql.Connection[Any]", port: int) -> list[str]:
         answer(on, f"DROP USER 'app'@'{found[-1]}'")
 
 
-def test_user_accounts_behave_as_on_a_mysql_server(world: World, modern: Installation) -> None:
+def test_user_management_statements_give_the_same_results_as_on_a_mysql_server(
+    world: World, modern: Installation
+) -> None:
     """Statements, lists and errors; and who is let in from where."""
     server = world.server(modern, "reference", server_id=77)
     node = world.cluster(count=1).nodes[0]

@@ -301,7 +301,9 @@ def test_tables_and_columns_must_match_and_the_result_is_recorded(world: World, 
 
 
 @both
-def test_data_that_cannot_be_compared_is_not_reported_as_equal(world: World, name: str):
+def test_verify_fails_instead_of_reporting_equal_when_tables_cannot_be_compared(
+    world: World, name: str
+):
     scene = Comparison(world, name)
 
     def refusal(*words: str, **options) -> str:

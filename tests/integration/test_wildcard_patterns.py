@@ -19,7 +19,9 @@ OTHERS = ("shop.order_drafts", "shop.orders", "tenant_1.users", "tenant_test.ord
 
 
 @pytest.mark.parametrize("flavor", ["modern", pytest.param("mariadb", marks=pytest.mark.thorough)])
-def test_a_replica_gets_the_matching_tables_and_no_excluded_one(world: World, flavor: str) -> None:
+def test_replica_with_wildcard_table_filter_gets_only_matching_non_excluded_tables(
+    world: World, flavor: str
+) -> None:
     installation = getattr(servers, flavor)()
     source, replica = (
         world.server(installation, name, server_id=number, extra=("binlog_format=ROW",))

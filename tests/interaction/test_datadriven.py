@@ -59,7 +59,7 @@ def test_empty_and_single_value_list_arguments_are_parsed() -> None:
 
 
 @pytest.mark.parametrize("text", ["x a=(1\n----\n", "x\n", "x\n----\n----\nout\n"])
-def test_broken_files_are_refused(text: str) -> None:
+def test_malformed_data_driven_test_file_raises_directive_error(text: str) -> None:
     """With one error."""
     with pytest.raises(DirectiveError):
         parse(text)

@@ -210,7 +210,9 @@ def test_new_certificate_files_are_loaded_without_a_restart(
     assert node.stop() == 0
 
 
-def test_members_verify_each_other_by_the_cluster_key(node: KingbusNode, tmp_path: Path) -> None:
+def test_cli_commands_verify_the_nodes_certificate_using_the_cluster_key_without_a_ca(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """`join`, `storage repair` and `leave` need no --ca; who has another key is refused."""
     secret, other = ClusterSecret.generate(), ClusterSecret.generate()
     files = tmp_path / "cluster.key", tmp_path / "other.key"

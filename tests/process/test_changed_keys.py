@@ -47,7 +47,7 @@ def join(cluster: KingbusCluster, name: str) -> None:
     cluster.newcomer(name).start(via=leader.admin_url, token=made.stdout.strip())
 
 
-def test_the_next_leader_completes_a_request_once_if_the_leader_freezes(
+def test_api_request_is_applied_exactly_once_by_the_new_leader_if_the_old_leader_hangs(
     cluster: KingbusCluster,
 ) -> None:
     """What was asked for is done by the next one, and once."""

@@ -11,7 +11,9 @@ from tests.support.waiting import wait_for
 SMALL = {"reserve-data-size": "64MB", "segment-size": "16MB"}
 
 
-def test_a_damaged_database_is_rebuilt_unless_the_log_was_truncated(tmp_path: Path) -> None:
+def test_corrupt_state_database_is_rebuilt_from_the_raft_log_unless_the_log_was_purged(
+    tmp_path: Path,
+) -> None:
     """What the log says is there again; where the log was cut the start is refused, with why."""
     node = KingbusNode("n1", tmp_path / "n1", settings=SMALL)
     try:

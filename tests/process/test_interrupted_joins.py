@@ -136,7 +136,9 @@ def test_storage_repair_refuses_a_data_directory_without_a_raft_log(
     assert str(node.data_dir / "state") in refused(node, via=via, learner=True)
 
 
-def test_a_partial_database_left_by_a_refused_join_is_rebuilt(cluster: KingbusCluster) -> None:
+def test_partial_state_database_left_by_a_refused_join_is_rebuilt_at_the_next_start(
+    cluster: KingbusCluster,
+) -> None:
     """A node that is killed while it cleans up after a refusal leaves one."""
     node = cluster.newcomer("n2")
     with DataDirectory.open_or_create(node.data_dir) as directory:

@@ -276,7 +276,7 @@ def test_leave_does_not_remove_another_member_with_the_same_name(tmp_path: Path)
         assert member_names(cluster) == ["n1"]
 
 
-def test_an_original_voter_without_its_log_is_refused(tmp_path: Path) -> None:
+def test_founding_voter_that_lost_its_raft_log_refuses_to_start(tmp_path: Path) -> None:
     """It forgot its votes and what it acknowledged; with its log it comes back."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node = cluster.followers()[0]

@@ -115,7 +115,9 @@ def test_a_learner_is_promoted_when_it_has_caught_up(
     wait_for(lambda: node.status()["role"] == "follower", what="n4 to apply its promotion")
 
 
-def test_a_join_that_is_refused_changes_nothing(cluster: KingbusCluster, tmp_path: Path) -> None:
+def test_refused_join_exits_1_and_leaves_membership_and_data_directory_unchanged(
+    cluster: KingbusCluster, tmp_path: Path
+) -> None:
     """A taken name, and no cluster at all: exit 1, one line, no directory of a member."""
     twin = KingbusNode("n2", tmp_path / "twin", settings=SMALL)
     twin.launch(via=cluster.leader().admin_url)

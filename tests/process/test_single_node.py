@@ -56,7 +56,7 @@ def test_a_node_becomes_ready_and_stops_cleanly(node: KingbusNode) -> None:
     assert node.output().count("\nready ") + node.output().startswith("ready ") == 1
 
 
-def test_clusters_with_the_same_configuration_have_distinct_identities_at_the_source(
+def test_identically_configured_clusters_use_different_server_ids_and_uuids(
     node: KingbusNode,
 ) -> None:
     """Each keeps its identity over a restart."""
@@ -253,7 +253,9 @@ def test_startup_failure_on_a_port_in_use_leaves_no_data_directory(
     assert not data.exists()
 
 
-def test_listen_option_overrides_a_stored_address_whose_port_is_in_use(tmp_path: Path) -> None:
+def test_listen_option_overrides_a_stored_listener_address_whose_port_is_in_use(
+    tmp_path: Path,
+) -> None:
     """The error advises another `--listen`, so the address in the log must not be needed."""
     admin_url = f"http://127.0.0.1:{free_port()}"
     words = [

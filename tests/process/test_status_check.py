@@ -21,7 +21,7 @@ def wait_verdict(node: KingbusNode, code: int, beginning: str) -> None:
     wait_for(is_said, what=beginning, explain=lambda: checked(node))
 
 
-def test_status_verdict_and_exit_code_worsen_as_members_die(tmp_path: Path) -> None:
+def test_status_check_verdict_and_exit_code_worsen_as_members_die(tmp_path: Path) -> None:
     """Its first word and its exit code say what monitoring has to know."""
     with KingbusCluster(tmp_path, settings={"election-timeout": "2s"}) as cluster:
         node, second, third = cluster.nodes

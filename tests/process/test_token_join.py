@@ -153,7 +153,9 @@ def test_a_new_machine_replaces_a_token_joined_member_and_fetches_the_cluster_ke
     assert guarded.command("member", "remove", "n8")[0] == 0
 
 
-def test_no_secret_is_sent_in_plaintext(guarded: Guarded, tmp_path: Path) -> None:
+def test_token_join_sends_neither_token_secret_nor_cluster_key_in_plaintext(
+    guarded: Guarded, tmp_path: Path
+) -> None:
     """Neither the token's secret nor the cluster key, though the admin API speaks plain HTTP."""
     node = KingbusNode("n7", tmp_path / "n7", settings=SMALL)
     urls = [url for each in (*guarded.nodes, node) for url in (each.peer_url, each.admin_url)]
@@ -174,7 +176,7 @@ def test_no_secret_is_sent_in_plaintext(guarded: Guarded, tmp_path: Path) -> Non
     assert guarded.command("member", "remove", "n7")[0] == 0
 
 
-def test_an_interrupted_join_is_repeated_with_the_same_token(
+def test_join_interrupted_by_a_crash_can_be_retried_with_the_same_token(
     guarded: Guarded, tmp_path: Path
 ) -> None:
     """Added, and killed before it took part."""

@@ -3,12 +3,12 @@
 from kingbus.backoff import Backoff
 
 
-def test_the_delay_doubles_up_to_the_limit():
+def test_backoff_delay_doubles_up_to_the_maximum():
     backoff = Backoff(1, 5)
     assert [backoff.next() for _ in range(5)] == [1, 2, 4, 5, 5]
 
 
-def test_a_reset_starts_with_the_first_delay():
+def test_backoff_reset_returns_to_the_initial_delay():
     backoff = Backoff(1, 5)
     backoff.next()
     assert backoff.delay == 2

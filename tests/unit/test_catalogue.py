@@ -27,7 +27,7 @@ def test_untouched_defaults_configuration_drops_tuning_options_but_keeps_gtid_mo
     assert lines == ["gtid_mode=ON", "autocommit=0"]
 
 
-def test_random_server_configurations_cover_every_entry_without_conflicts() -> None:
+def test_random_mysql_configurations_use_every_catalogue_option_without_conflicts() -> None:
     seen = set()
     for installation in VERSIONS:
         for seed in range(200):

@@ -80,7 +80,9 @@ filterwarnings = ["error"]
 
 
 @pytest.mark.process
-def test_a_mutation_is_killed_only_by_a_test_that_fails_because_of_it(tmp_path, monkeypatch):
+def test_mutant_counts_as_killed_only_if_a_test_fails_because_of_the_mutation(
+    tmp_path, monkeypatch
+):
     """Not by a test that fails by chance or always; and the source is as before in the end."""
     source = tmp_path / "source"
     shutil.copytree(

@@ -6,7 +6,7 @@ from tests.support.public_names import RELEASED, public_names
 INHERITED = (".is_integer", *(f".__init__({each})" for each in ("self", "args", "kwds", "kwargs")))
 
 
-def test_every_released_name_still_exists() -> None:
+def test_public_names_from_earlier_releases_have_not_been_removed() -> None:
     lists = [path.read_text(encoding="utf-8") for path in RELEASED.glob("*.txt")]
     assert lists
     released = {name for text in lists for name in text.splitlines()}

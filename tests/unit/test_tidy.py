@@ -51,7 +51,7 @@ def test_imports_that_the_architecture_forbids_are_refused(tidy, module, importe
     assert len(list(tidy.complaints(ROOT / "kingbus" / module, [(1, imported)]))) == 1
 
 
-def test_docstrings_do_not_count_towards_a_limit_on_size(tidy):
+def test_docstrings_do_not_count_towards_the_statement_limit(tidy):
     assert tidy.count_statements(ast.parse('"""A module."""\nLIMIT = 1\n"""A limit."""')) == 1
 
 
@@ -69,7 +69,7 @@ def test_text_and_lists_are_not_multiplied_by_a_boolean(tidy):
     assert list(tidy.boolean_products(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
 
 
-def test_a_package_must_describe_its_modules():
+def test_package_docstring_must_name_each_of_its_modules():
     """Its docstring names each of them."""
     patterns = ("*", "archive/*", "procedures/**", "replicas/*", "servers/*", "source/*")
     found = {path for part in patterns for path in ROOT.glob(f"kingbus/{part}/__init__.py")}

@@ -11,7 +11,9 @@ from tests.wire.replay import Captures, replay
 pytestmark = pytest.mark.timeout(60)
 
 
-def test_a_relay_answers_as_the_captured_server_did(captures: Captures, dialog: str) -> None:
+def test_relay_replies_match_packets_captured_from_real_servers(
+    captures: Captures, dialog: str
+) -> None:
     """Packet for packet, but for what `compare` leaves out and the differences that are meant."""
     report = replay(captures, dialog)
     assert not report.mismatches, "\n".join(report.mismatches)
@@ -36,7 +38,7 @@ def test_captured_server_sequence_ids_follow_the_replay_numbering_rule(
             due[line.connection] = 1 if line.payload[:3] == b"\0\xef\x01" else line.sequence + 1
 
 
-def test_every_listed_difference_from_the_captured_servers_is_still_used(
+def test_every_allowed_deviation_from_the_packet_captures_is_still_needed(
     captures: Captures,
 ) -> None:
     """An entry that changes nothing has outlived what it was for."""

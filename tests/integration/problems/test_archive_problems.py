@@ -92,7 +92,7 @@ def test_archive_problems_are_reported_with_working_fixes(
 
 
 @drills("archive-over-limit")
-def test_an_archive_over_its_size_limit_is_reported_with_the_cause(
+def test_status_explains_why_the_archive_cannot_shrink_below_its_size_limit(
     world: World, modern: Installation
 ) -> None:
     """First the log holds the old files, and then a forgotten backup needs them."""

@@ -41,7 +41,7 @@ def wait_same_rows(replica: MySQLServer, source: MySQLServer) -> None:
 
 @drills("second-writer", "stranded")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_second_writable_server_is_reported_and_fixed_by_failover_or_fencing(
+def test_two_writable_primaries_are_reported_and_fixed_by_failover_or_fencing(
     world: World, flavor: str
 ) -> None:
     """First a standby is promoted beside the source, then the former source is written to."""
@@ -67,7 +67,7 @@ def test_a_second_writable_server_is_reported_and_fixed_by_failover_or_fencing(
 
 @drills("incident")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_an_incident_event_is_reported_across_restarts_until_it_is_cleared(
+def test_binlog_incident_event_stays_in_status_across_restarts_until_cleared(
     world: World, flavor: str
 ) -> None:
     """The problem outlasts a restart of the relay, and does not return after one."""
@@ -207,7 +207,7 @@ def test_replicas_cannot_skip_transactions_that_a_promoted_server_has_purged(wor
 
 @drills("history-differs")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_source_restored_from_an_old_copy_is_fixed_by_failover_to_a_replica(
+def test_source_rolled_back_to_an_old_backup_is_reported_and_fixed_by_failover(
     world: World, flavor: str
 ) -> None:
     story = Story(world, flavor)
@@ -228,7 +228,9 @@ def test_a_source_restored_from_an_old_copy_is_fixed_by_failover_to_a_replica(
 
 
 @drills("history-differs", "abandoned")
-def test_a_source_restored_from_an_old_copy_can_be_kept_with_accept_gap(world: World) -> None:
+def test_accept_gap_resumes_replication_from_a_source_rolled_back_to_an_old_backup(
+    world: World,
+) -> None:
     """Later a standby is promoted that still has what the source lost."""
     story = Story(world, "mysql")
     operator, source = Operator(story.node), story.source

@@ -38,7 +38,7 @@ def test_a_configuration_warning_and_a_stopped_node_are_reported_until_fixed(wor
 
 @pytest.mark.thorough
 @drills("log-damaged")
-def test_a_corrupt_log_byte_is_reported_until_an_intact_member_returns(
+def test_raft_log_corruption_is_reported_until_a_member_with_an_intact_log_restarts(
     world: World, modern: Installation
 ) -> None:
     source, cluster = world.relayed(modern)
@@ -199,7 +199,7 @@ def test_a_dead_leader_and_a_stalled_follower_disk_are_both_reported(
 
 @pytest.mark.thorough
 @drills("member-behind")
-def test_a_lagging_member_is_reported_until_it_has_caught_up(
+def test_status_reports_a_follower_lagging_behind_the_leader_until_it_catches_up(
     world: World, modern: Installation
 ) -> None:
     """Its disk is not fast, and stays so."""

@@ -93,7 +93,7 @@ def test_a_stopped_receiver_or_unreachable_source_is_reported_with_a_working_fix
 
 
 @drills("source-stopped", "source-purged", "source-setting")
-def test_advised_fixes_for_source_problems_work_on_a_named_channel(
+def test_suggested_fixes_for_source_problems_work_on_a_non_default_channel(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1, extra=("log_replica_updates=OFF",))

@@ -30,7 +30,7 @@ def assert_follows(replica: MySQLServer, source: MySQLServer) -> None:
 
 
 @drills("replica-away", "replica-does-not-fit", "replicas-login")
-def test_a_replica_that_cannot_connect_is_reported_with_a_working_fix(
+def test_status_reports_a_disconnected_replica_and_the_suggested_fix_reconnects_it(
     world: World, modern: Installation
 ) -> None:
     source, cluster = world.relayed(modern, count=1)
@@ -114,7 +114,7 @@ def test_doctor_reports_a_replica_that_does_not_apply_with_a_working_fix(
 
 
 @drills("replica-cut-off-soon", "replica-cut-off")
-def test_a_replica_is_reported_before_and_after_its_binlogs_are_purged(
+def test_status_warns_before_and_after_the_relay_purges_binlogs_a_replica_needs(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M",))

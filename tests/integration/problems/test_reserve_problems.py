@@ -19,7 +19,7 @@ pytestmark = pytest.mark.thorough
 
 
 @drills("reserve-small", "reserve-full")
-def test_a_binlog_larger_than_the_reserve_is_reported_until_the_reserve_is_raised(
+def test_binlog_larger_than_reserve_data_size_is_reported_until_the_limit_is_raised(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1, extra=CHURN_SETTINGS)
@@ -70,7 +70,7 @@ def with_short_window(directory: Path) -> Program:
 
 
 @drills("reserve-short")
-def test_a_reserve_too_small_for_the_write_rate_is_reported_with_a_sufficient_size(
+def test_disk_quota_too_small_for_the_write_rate_is_reported_with_a_suggested_size(
     world: World, modern: Installation
 ) -> None:
     settings = ("max_binlog_size=1M", *CHURN_SETTINGS)

@@ -135,7 +135,7 @@ def test_disabled_or_weak_semi_sync_is_reported_with_a_working_fix(
 
 
 @drills("source-role")
-def test_a_group_primary_that_refuses_the_relays_login_is_reported(
+def test_new_group_replication_primary_that_rejects_the_relays_login_is_reported(
     world: World, modern: Installation
 ) -> None:
     first, second = members = group(world, modern, 2)

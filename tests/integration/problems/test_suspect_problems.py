@@ -39,7 +39,7 @@ def crash(server: MySQLServer) -> None:
 
 @drills("instance-suspect")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_leader_marks_crashed_or_filtered_replicas_as_suspect_without_a_guard(
+def test_leader_flags_crashed_or_filtered_replicas_as_possibly_missing_data(
     world: World, flavor: str
 ):
     estate = Estate(world, FLAVORS[flavor](), nodes=1)

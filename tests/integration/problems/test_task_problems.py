@@ -41,7 +41,7 @@ def add_bug(place):
 
 
 @drills("task-failed")
-def test_failing_background_tasks_are_reported_and_recover(
+def test_crashing_background_tasks_appear_in_status_until_they_recover(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1)

@@ -43,7 +43,7 @@ def test_fixed_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: in
     "seeds", [(6, 12, 14), pytest.param(range(20, 40), marks=pytest.mark.thorough)], ids=len
 )
 @pytest.mark.process
-def test_members_that_copy_logs_violate_no_invariant(
+def test_simulated_raft_log_copies_between_members_violate_no_invariant(
     runner: ProcessPoolExecutor, seeds: Sequence[int]
 ) -> None:
     """New members, those that were away, and those without an index, also if they are killed."""
@@ -51,7 +51,7 @@ def test_members_that_copy_logs_violate_no_invariant(
     assert {"copies all", "copies the rest", "copies the index", "ends copying"} <= reached
 
 
-def test_every_fault_type_is_injected() -> None:
+def test_fixed_simulation_seeds_cover_every_fault_type() -> None:
     """The fixed seeds know all that can go wrong, on both kinds of machine."""
     options = [draw(seed) for seed in FIXED]
     for fault in FAULTS:

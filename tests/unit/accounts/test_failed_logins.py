@@ -31,7 +31,7 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
     assert logins.succeeded(same) == 0
 
 
-def test_repeated_login_is_recognized_only_for_the_same_host_user_and_process() -> None:
+def test_failed_login_counts_as_a_repeat_only_for_the_same_host_user_and_process() -> None:
     logins = FailedLogins()
     logins.note_refused_tool("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
     assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
@@ -43,7 +43,7 @@ def test_repeated_login_is_recognized_only_for_the_same_host_user_and_process() 
     )
 
 
-def test_refused_client_cache_evicts_its_oldest_entry_when_full() -> None:
+def test_failed_login_cache_evicts_its_oldest_entry_when_full() -> None:
     logins = FailedLogins()
     for pid in range(FAILED_LOGIN_HOSTS_MAX + 1):
         logins.note_refused_tool("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)

@@ -114,7 +114,7 @@ async def test_replicas_get_what_comes_before_and_cross_only_with_the_set(dump: 
         assert replica.finished and sent(replica) == rest
 
 
-async def test_dumps_already_running_stop_at_an_accepted_gap() -> None:
+async def test_accepting_a_gtid_gap_ends_binlog_dumps_that_are_already_running() -> None:
     """A server may have been given the set since it connected, so it is made to reconnect."""
     node, added = before_gap(), "b:1-500"
     async with (
@@ -186,7 +186,9 @@ async def test_archive_stores_all_binlogs_and_records_the_accepted_gap(tmp_path:
 
 
 @pytest.mark.parametrize("purged", [0, 3])
-async def test_searches_and_recoveries_report_an_accepted_gap_as_missing(purged: int) -> None:
+async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missing(
+    purged: int,
+) -> None:
     node = go_on(before_gap())
     archive = ArchivedNode(node)
     await archive.archive_all()
@@ -222,7 +224,7 @@ async def test_searches_and_recoveries_report_an_accepted_gap_as_missing(purged:
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 
-async def test_a_purge_up_to_an_earlier_mark_preserves_a_later_gap() -> None:
+async def test_purge_of_older_events_keeps_a_gtid_gap_accepted_later_in_gtid_purged() -> None:
     node = before_gap()
     description = file_with(2, "a:1-2").events[0].data
     node.command(Command(purge=Purge(description=description, mark=True)))
@@ -236,7 +238,9 @@ async def test_a_purge_up_to_an_earlier_mark_preserves_a_later_gap() -> None:
 
 
 @pytest.mark.parametrize("where", ["log", "archive", "nowhere"])
-async def test_discarded_transactions_are_neither_sent_nor_required(where: str) -> None:
+async def test_transactions_discarded_at_failover_are_neither_sent_to_nor_required_of_replicas(
+    where: str,
+) -> None:
     archive = ArchivedNode(with_stray())
     if where == "archive":
         await archive.archive_all()
@@ -275,7 +279,9 @@ async def test_mariadb_replicas_continue_with_or_without_a_discarded_transaction
         assert replica.finished == bool(rest)
 
 
-async def test_a_discarded_transaction_stays_discarded_after_a_restore(tmp_path: Path) -> None:
+async def test_transaction_discarded_at_failover_is_not_served_after_an_archive_restore(
+    tmp_path: Path,
+) -> None:
     archive = ArchivedNode(with_stray())
     await archive.archive_all()
     restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
@@ -283,7 +289,9 @@ async def test_a_discarded_transaction_stays_discarded_after_a_restore(tmp_path:
     restored.close()
 
 
-async def test_a_recovery_includes_a_discarded_transaction_only_if_its_end_source_had_it() -> None:
+async def test_recovery_includes_a_discarded_transaction_only_if_it_targets_the_old_source() -> (
+    None
+):
     node = with_stray()
     for last, rest in (("a:4", [3, 4]), ("b:11", [3, 11])):
         end = await find_recovery_end(node.relay, after=gtids(last))

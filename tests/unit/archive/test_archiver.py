@@ -59,7 +59,9 @@ async def test_catalogue_entry_records_name_size_checksum_and_gtids_of_its_binlo
     assert other.catalogue.files()[1].row.start.server_version == files[1].version
 
 
-async def test_concurrent_calls_read_the_catalogue_once(autojump_clock: object) -> None:
+async def test_concurrent_archive_refreshes_share_one_read_of_the_catalogue(
+    autojump_clock: object,
+) -> None:
     """But not with a reading that may have begun too early to see what they are to see."""
     node, _ = archived()
     await node.archive_all()
@@ -149,7 +151,9 @@ async def test_an_existing_object_with_different_content_is_never_replaced(is_lo
     assert not node.store.names("catalogue/")
 
 
-async def test_an_identical_object_without_a_catalogue_entry_gets_an_entry() -> None:
+async def test_already_uploaded_binlog_missing_from_the_catalogue_is_indexed_without_reupload() -> (
+    None
+):
     """A crash between the two leaves it so; a longer one is another."""
     node, files = archived()
     content = FILE_MAGIC + files[0].bytes()
@@ -191,7 +195,7 @@ async def test_only_the_leader_uploads_binlogs_to_the_archive() -> None:
     assert node.archiver.status().files_behind == 0
 
 
-async def test_two_leaders_archive_a_file_once() -> None:
+async def test_old_and_new_leader_archiving_the_same_binlog_upload_it_only_once() -> None:
     """The second finds the file and the entry of the first, whenever it looked."""
     node, _ = archived()
     other = ArchivedNode(node.node, store=node.store)
@@ -287,7 +291,7 @@ async def test_malformed_catalogue_entries_are_rejected(change: dict[str, object
         ArchivedFile.decode(json.dumps(entry | change).encode(), "the key")
 
 
-async def test_files_purged_before_being_archived_are_counted() -> None:
+async def test_archive_status_counts_binlogs_that_were_purged_before_being_archived() -> None:
     """An operator sees that the archive has a hole."""
     node, _ = archived(count=5)
     await node.archiver.step()

@@ -94,7 +94,7 @@ async def test_forgotten_backup_is_not_restored_even_if_the_store_denies_deletes
     assert not planned(kept).backups
 
 
-async def test_a_backup_record_is_written_once_the_store_is_available_again() -> None:
+async def test_backup_list_is_uploaded_to_the_archive_after_an_object_store_outage_ends() -> None:
     kept = await kept_archive()
     await kept.mirror.refresh()
     kept.node.store.calls_left = 0

@@ -88,7 +88,7 @@ def some_request(feed: Feed, data: st.DataObject, end: LogEnd | None) -> DumpReq
     return by_position(name, data.draw(st.sampled_from(ends)), end=end)
 
 
-async def test_files_still_in_the_log_are_served_without_the_archive() -> None:
+async def test_dump_of_binlogs_still_in_the_raft_log_does_not_contact_the_archive() -> None:
     """The store is not asked; from an archived file on the dump is not the log's."""
     node, _ = archived(count=4)
     await node.archive_all()
@@ -141,7 +141,7 @@ async def test_a_dump_of_missing_files_gets_error_1236() -> None:
     assert [row.ordinal for row in node.dumper.files()] == [3]
 
 
-async def test_a_file_removed_from_the_archive_is_no_longer_served() -> None:
+async def test_dump_of_a_binlog_deleted_from_the_archive_gets_error_1236() -> None:
     """Neither listed nor asked for again: a replica that needs it is told 1236, as by a source."""
     node, _ = archived(4)
     await node.archive_all()
@@ -171,7 +171,9 @@ async def test_an_incomplete_store_listing_does_not_remove_archived_files(
     assert len(node.dumper.files()) == 3
 
 
-async def test_an_archive_that_is_suddenly_empty_is_unavailable() -> None:
+async def test_suddenly_empty_archive_bucket_is_treated_as_an_outage_not_as_deleted_binlogs() -> (
+    None
+):
     """As a bucket whose disk is not mounted: nobody is told that the files are gone."""
     node, _ = archived(4)
     await node.archive_all()
@@ -376,7 +378,7 @@ async def test_multi_packet_events_are_served_intact_from_the_archive(
 
 
 @pytest.mark.parametrize("size", [3, 1 << 20])
-async def test_the_archive_serves_the_same_events_whatever_the_batch_size_of_the_log(
+async def test_archive_dump_matches_the_live_dump_for_any_raft_log_batch_size(
     size: int,
 ) -> None:
     """A log may have been cut into more of them, or into fewer."""

@@ -160,7 +160,7 @@ def test_archive_encrypted_from_the_start_rejects_plaintext_objects(tmp_path: Pa
         store.get(NAME, 0, 4)
 
 
-def test_an_archive_that_began_in_clear_text_stays_readable(tmp_path: Path) -> None:
+def test_objects_archived_before_encryption_was_enabled_stay_readable(tmp_path: Path) -> None:
     opened(tmp_path, None).put(NAME, b"rows")
     opened(tmp_path).put("files/second", b"more")
     assert opened(tmp_path).get(NAME, 0, 4) == b"rows"

@@ -45,7 +45,7 @@ async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]
 
 
 @pytest.mark.parametrize(("is_noted", "size"), [(True, 0), (False, 0), (True, 3)])
-async def test_archive_search_fetches_only_files_whose_table_notes_can_match(
+async def test_archive_search_downloads_only_binlogs_whose_table_index_matches_the_query(
     is_noted: bool, size: int
 ) -> None:
     node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
@@ -56,7 +56,7 @@ async def test_archive_search_fetches_only_files_whose_table_notes_can_match(
 
 
 @pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])
-async def test_archive_search_scans_files_whose_table_notes_are_missing_or_invalid(
+async def test_archive_search_scans_binlogs_whose_table_index_is_missing_or_invalid(
     notes: str | None,
 ) -> None:
     node = await archive_of(is_noted=True)

@@ -59,7 +59,7 @@ async def test_files_are_deleted_until_the_archive_fits_its_size_limit() -> None
     assert ordinals(outdated(files, RetentionLimits(size=1), first_held=9, now=NOW)) == [1, 2, 3, 4]
 
 
-async def test_files_being_read_or_needed_by_a_backup_are_not_deleted() -> None:
+async def test_retention_keeps_archived_binlogs_that_are_being_read_or_needed_by_a_backup() -> None:
     """Nor anything after it: what is left has no gap."""
     _, files = await archive()
     keep = RetentionLimits(seconds=1)
@@ -171,7 +171,9 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
-async def test_a_catalogue_entry_is_deleted_before_its_file(autojump_clock: object) -> None:
+async def test_retention_deletes_the_catalogue_entry_first_and_the_binlog_after_a_delay(
+    autojump_clock: object,
+) -> None:
     """Until all members know that it is gone. Then the rest is served without a gap."""
     kept = await kept_archive()
     assert kept.left() == (5, 5)
@@ -188,7 +190,7 @@ async def test_a_catalogue_entry_is_deleted_before_its_file(autojump_clock: obje
     assert kept.node.dumper.purged() == gtids("a:1-10")
 
 
-async def test_nothing_is_deleted_while_a_member_does_not_report_its_reads(
+async def test_retention_deletes_nothing_until_all_members_report_which_binlogs_are_in_use(
     autojump_clock: object,
 ) -> None:
     kept = await kept_archive()
@@ -204,7 +206,9 @@ async def test_nothing_is_deleted_while_a_member_does_not_report_its_reads(
     assert kept.left() == (3, 5)
 
 
-async def test_a_recorded_backup_keeps_the_files_it_needs(autojump_clock: object) -> None:
+async def test_retention_keeps_the_binlogs_a_backup_needs_until_the_backup_is_forgotten(
+    autojump_clock: object,
+) -> None:
     """Until it is forgotten."""
     kept = await kept_archive()
     node = kept.node.node

@@ -43,7 +43,7 @@ def content(file: ArchivedFile, store: MemoryStore) -> bytes:
     return b"".join(file.chunk(store, at) for at in range(len(file.chunks)))
 
 
-async def test_each_transaction_is_in_the_archive_once_its_piece_is_uploaded(
+async def test_transactions_of_the_active_binlog_are_restorable_once_their_chunk_is_uploaded(
     autojump_clock: object,
 ) -> None:
     """Whole transactions only, with the GTIDs executed and what a restore must know; and a restore
@@ -159,7 +159,9 @@ def test_the_archive_ends_where_the_log_does(
         trio.run(live, happenings, compression, clock=clock)
 
 
-async def test_the_store_is_not_contacted_while_nothing_is_written(autojump_clock: object) -> None:
+async def test_archiver_makes_no_object_store_calls_while_the_source_is_idle(
+    autojump_clock: object,
+) -> None:
     """And under load only one piece in each period, unless there is a lot."""
     growing = Growing([files_of(1, transactions=50)[0]])
     growing.receive(10)
@@ -178,7 +180,7 @@ async def test_the_store_is_not_contacted_while_nothing_is_written(autojump_cloc
     assert calls - growing.node.store.calls_left <= 4
 
 
-async def test_archive_verify_detects_corruption_in_pieces_of_an_open_binlog(
+async def test_archive_verify_detects_corruption_in_uploaded_chunks_of_the_active_binlog(
     autojump_clock: object,
 ) -> None:
     """`kingbus archive verify` reads them, of a closed file that has no entry yet, too."""
@@ -229,7 +231,7 @@ async def test_an_idle_archiver_only_lists_the_store_and_writes_nothing(
         nursery.cancel_scope.cancel()
 
 
-async def test_the_recoverable_time_and_gtids_cover_only_archived_transactions(
+async def test_latest_recoverable_time_and_gtid_set_cover_only_archived_transactions(
     autojump_clock: object,
 ) -> None:
     """The last transaction's time, or the last moment when the source and the log had no more. What
@@ -285,7 +287,7 @@ async def test_archiving_a_closed_binlog_replaces_its_partial_uploads(
         assert content(file, store) == FILE_MAGIC + source.bytes()
 
 
-async def test_next_binlog_is_uploaded_in_pieces_before_the_closed_binlog_is_archived(
+async def test_next_binlog_is_uploaded_in_chunks_before_the_previous_binlog_is_fully_archived(
     autojump_clock: object,
 ) -> None:
     """Archiving a large file may take minutes; its last piece and the next file's come at once, and
@@ -364,7 +366,7 @@ async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
 
 
 @pytest.mark.parametrize("missing", [20, 1])
-async def test_a_partly_archived_file_is_not_served_to_replicas(
+async def test_partially_archived_binlog_is_not_served_to_replicas(
     missing: int, autojump_clock: object
 ) -> None:
     """What was purged before its end was archived is a hole, although its beginning is there, and
@@ -386,7 +388,7 @@ async def test_a_partly_archived_file_is_not_served_to_replicas(
 
 
 @pytest.mark.parametrize("is_archived", [True, False])
-async def test_binlog_purged_while_open_is_archived_whole_only_if_its_start_was_uploaded(
+async def test_binlog_purged_while_active_is_archived_only_if_its_start_was_already_uploaded(
     is_archived: bool, autojump_clock: object
 ) -> None:
     """The log may drop the beginning of the open file. If the archive has that, it has the whole
@@ -472,7 +474,7 @@ async def test_two_leaders_uploading_the_same_open_binlog_keep_the_archive_consi
     assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
 
 
-async def test_uploaded_pieces_of_a_different_binlog_raise_conflict_error(
+async def test_archive_chunks_of_a_different_binlog_with_the_same_name_raise_conflict_error(
     autojump_clock: object,
 ) -> None:
     """They are named and left as they are, and closed files are archived all the same."""
@@ -508,7 +510,9 @@ async def test_node_behind_the_archive_uploads_nothing_until_it_has_caught_up(
     assert content(found, growing.node.store) == FILE_MAGIC + files[0].bytes()
 
 
-async def test_small_uploaded_pieces_of_an_open_binlog_are_merged(autojump_clock: object) -> None:
+async def test_small_uploaded_chunks_of_the_active_binlog_are_merged(
+    autojump_clock: object,
+) -> None:
     """So a file that is open for weeks does not become thousands of objects."""
     file = files_of(1, transactions=100)[0]
     growing = Growing([file])
@@ -525,7 +529,7 @@ async def test_small_uploaded_pieces_of_an_open_binlog_are_merged(autojump_clock
     assert content(found, growing.node.store) == FILE_MAGIC + file.bytes()
 
 
-async def test_pieces_deleted_from_the_object_store_are_uploaded_again(
+async def test_binlog_chunks_deleted_from_the_object_store_are_uploaded_again(
     autojump_clock: object,
 ) -> None:
     """A lifecycle rule may be shorter than a file is open."""
@@ -561,7 +565,9 @@ async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
     assert [file.row.ordinal for file in found_in(growing.node.store)] == [1, 2, 3]
 
 
-async def test_a_piece_can_be_read_without_kingbus(autojump_clock: object) -> None:
+async def test_uploaded_binlog_chunk_is_a_json_header_line_followed_by_raw_binlog_bytes(
+    autojump_clock: object,
+) -> None:
     """One line of JSON, and then the bytes as they are in the file."""
     file = files_of(1)[0]
     growing = Growing([file])

@@ -69,7 +69,7 @@ def test_what_is_superseded_is_not_needed(leaders: list[set[Piece]]) -> None:
     assert not left.superseded()
 
 
-def test_pieces_are_reconstructed_from_their_object_names() -> None:
+def test_binlog_chunk_ranges_are_parsed_from_archive_object_names() -> None:
     """Also of files with dashes in their names; other objects are nobody's piece."""
     files = [
         Pieces(
@@ -82,7 +82,7 @@ def test_pieces_are_reconstructed_from_their_object_names() -> None:
     assert [key > key_after_file_pieces(9) for key in sorted(keys)] == [False, False, False, True]
 
 
-def test_empty_last_piece_marks_the_end_of_a_binlog_file() -> None:
+def test_empty_final_chunk_marks_the_end_of_an_archived_binlog() -> None:
     """It is the last one, and nothing of it is read."""
     pieces = Pieces(1, "f", {Piece(0, 4), Piece(4, 9), Piece(9, 9)})
     assert pieces.last == Piece(9, 9)
@@ -90,7 +90,7 @@ def test_empty_last_piece_marks_the_end_of_a_binlog_file() -> None:
     assert not pieces.superseded()
 
 
-def test_merging_small_pieces_uploads_each_byte_only_a_few_times() -> None:
+def test_merging_small_binlog_chunks_uploads_each_byte_only_a_few_times() -> None:
     """A thousand pieces leave a few dozen, and no byte was in more than three of them."""
     pieces, sent = Pieces(1, "f"), 0
     for at in range(1000):
@@ -104,7 +104,7 @@ def test_merging_small_pieces_uploads_each_byte_only_a_few_times() -> None:
     assert len(pieces.all.difference(pieces.superseded())) == len(pieces.parts)
 
 
-def test_large_pieces_are_not_joined() -> None:
+def test_large_or_mid_transaction_binlog_chunks_are_not_merged() -> None:
     """Nor those that end inside a transaction."""
     pieces = Pieces(1, "f", {Piece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)})
     assert pieces.plan_merged_piece(159) is None

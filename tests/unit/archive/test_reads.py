@@ -38,7 +38,7 @@ class Members:
         return Reply(await self.handlers[int(target)].handle_call(0, body))
 
 
-def test_recent_reads_are_tracked_for_files_but_not_for_catalogue_entries() -> None:
+def test_archive_store_tracks_recent_reads_of_binlogs_but_not_of_catalogue_entries() -> None:
     """Only files: entries are read by everybody."""
     memory, now = MemoryStore(), [0.0]
     memory.objects = {"files/one": b"one", "catalogue/1": b"1"}
@@ -50,7 +50,9 @@ def test_recent_reads_are_tracked_for_files_but_not_for_catalogue_entries() -> N
     assert store.read() == []
 
 
-async def test_files_in_use_are_collected_from_all_members(autojump_clock: object) -> None:
+async def test_archived_binlogs_being_read_are_collected_from_all_members(
+    autojump_clock: object,
+) -> None:
     """A silent one may be reading, for a while; an old version that does not know the question is
     silent, too."""
     members = Members()

@@ -199,7 +199,9 @@ async def test_archives_written_by_earlier_versions_can_be_restored() -> None:
     ]
 
 
-async def test_a_reader_continues_from_a_gap_at_the_end_of_a_file(tmp_path: Path) -> None:
+async def test_dump_from_a_restored_relay_continues_past_a_gap_at_the_end_of_a_binlog(
+    tmp_path: Path,
+) -> None:
     """The source wrote nothing after what it had left out."""
     file, node = BinlogFile("binlog.000001", UUID_A, gtids("")), RelayNode()
     file.transaction(1)
@@ -228,7 +230,7 @@ async def test_a_reader_continues_from_a_gap_at_the_end_of_a_file(tmp_path: Path
     restored.close()
 
 
-async def test_a_restore_preserves_gaps_and_large_transactions(
+async def test_archive_restore_preserves_gtid_gaps_and_multi_packet_transactions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the relay never had of a file is not there after a restore either, and the same counts
@@ -315,7 +317,7 @@ async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_plann
     restored.close()
 
 
-async def test_restored_relay_spares_replicas_ahead_of_it_error_1236_until_it_has_a_source(
+async def test_restored_relay_without_a_source_sends_no_error_1236_to_replicas_ahead_of_it(
     tmp_path: Path,
 ) -> None:
     """They had more than the archive, and error 1236 would stop them for good."""

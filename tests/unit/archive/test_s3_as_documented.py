@@ -94,7 +94,9 @@ def test_uploads_work_without_permission_to_list_multipart_uploads(
     assert store.drop_unfinished("files/", 0) == 0
 
 
-def test_a_403_for_a_missing_object_is_resolved_by_listing(proxy: S3Proxy, prefix: str) -> None:
+def test_s3_403_on_head_falls_back_to_listing_to_detect_a_missing_object(
+    proxy: S3Proxy, prefix: str
+) -> None:
     """Without s3:ListBucket for it a missing object is forbidden; the list tells them apart."""
     proxy.refusals.append(lambda asked: DENIED if asked.method == "HEAD" else None)
     store = store_at(proxy, prefix)

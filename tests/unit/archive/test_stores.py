@@ -181,7 +181,7 @@ def test_directory_store_raises_store_error_after_its_volume_is_unmounted(tmp_pa
     assert store.names("catalogue/") == ["catalogue/1.json"]
 
 
-def test_a_part_whose_sync_failed_is_written_again(
+def test_directory_store_rewrites_an_upload_part_after_its_fsync_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It can be read, but may be in memory only; the parts before it were synced."""

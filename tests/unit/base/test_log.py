@@ -37,7 +37,9 @@ def test_log_lines_use_key_value_format_and_hide_passwords(tmp_path: Path, log_f
     assert line.count("\n") == 1
 
 
-def test_levels_below_the_configured_one_are_dropped(tmp_path: Path, log_file: Path) -> None:
+def test_log_messages_below_the_configured_level_are_dropped(
+    tmp_path: Path, log_file: Path
+) -> None:
     """`warn` drops info and keeps warnings."""
     log.configure(level="warn", directory=tmp_path)
     logger = log.get_logger("test")
@@ -79,7 +81,7 @@ def test_control_characters_are_escaped_in_log_lines(tmp_path: Path, log_file: P
     assert "[2J" in text
 
 
-def test_repeated_lines_are_rate_limited(
+def test_repeated_log_messages_are_rate_limited_per_minute(
     tmp_path: Path, log_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And counted; other lines come as ever."""

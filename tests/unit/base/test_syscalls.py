@@ -34,7 +34,7 @@ def test_memory_file_descriptor_is_not_inheritable() -> None:
         assert not os.get_inheritable(file.fileno())
 
 
-def test_no_other_module_uses_optional_os_functions() -> None:
+def test_only_the_syscalls_module_uses_platform_specific_os_functions() -> None:
     optional = re.compile(r"\bos\.(RWF_|MFD_|memfd_|pidfd_|copy_file_range|getrandom|statx)")
     modules = Path(kingbus.__file__).parent.rglob("*.py")
     assert [each.name for each in modules if optional.search(each.read_text())] == ["syscalls.py"]

@@ -4,7 +4,7 @@ from kingbus import __version__
 from kingbus.version import RELEASE, of_files, program_version
 
 
-def test_the_version_comes_from_a_file_hash_in_a_checkout_and_from_pip_if_installed(tmp_path):
+def test_version_is_a_source_hash_in_a_checkout_and_the_package_version_if_installed(tmp_path):
     package = tmp_path / "kingbus"
     (package / "page").mkdir(parents=True)
     versions = []

@@ -21,7 +21,7 @@ def compressible(seed: int) -> bytes:
     return bytes(random.Random(seed).choices(range(16), k=4 * PACKED_FROM_BYTES))
 
 
-def test_threads_compress_and_decompress_at_once() -> None:
+def test_zstd_compress_and_decompress_are_thread_safe() -> None:
     def round_trips(seed: int) -> bool:
         data = compressible(seed)
         return all(zstd.decompress(zstd.compress(data, 1)) == data for _ in range(50))
@@ -38,7 +38,7 @@ def test_corrupt_zstd_frame_does_not_break_the_next_decompression() -> None:
     assert zstd.decompress(frame) == data
 
 
-def test_threads_read_compressed_gtid_sets_at_once() -> None:
+def test_compressed_gtid_sets_can_be_decoded_by_several_threads_concurrently() -> None:
     """A recovery is planned in a thread, while the event loop finds where a replica starts."""
     sets = CompressedGtidSets()
     contents = [compressible(ordinal) for ordinal in range(THREADS)]

@@ -11,7 +11,7 @@ def event(kind, body=b""):
     return struct.pack("<4xB4xI6x", kind, 19 + len(body)) + body
 
 
-def test_truncated_result_matches_the_full_result_only_if_marked_as_partial():
+def test_truncated_benchmark_output_matches_the_reference_only_if_flagged_as_partial():
     whole = Answer(parts=[1, 2, 3])
     assert Answer(parts=[1, 2, 3]).agrees_with(whole)
     assert Answer(parts=[1, 2], is_whole=False).agrees_with(whole)
@@ -26,7 +26,7 @@ def test_transactions_of_returns_only_transactions_on_the_given_table():
     assert transactions_of(first + second + third + rotate, "shop.prices") == [first, third]
 
 
-def test_a_benchmark_stopped_early_is_rated_by_its_single_run_and_marked():
+def test_benchmark_stopped_early_is_scored_from_one_run_and_labelled_as_partial():
     series = Series(remarks={"catch-up, as committed": "from the first 5.0% of the log"})
     for seconds in (2.0, 9.0, 9.0):
         series.add("catch-up, the source", seconds)

@@ -31,7 +31,7 @@ def test_reset_one_resets_both_ends_of_a_single_tcp_connection():
         assert other_far.recv(1) == b"x"
 
 
-def test_pauses_are_reported_as_ordered_percentiles():
+def test_failover_pauses_are_reported_as_percentiles_and_a_maximum():
     assert distribution([0.4, 0.1, 0.3, 0.2]) == (
         "4 kills, seconds of silence: p10 0.100, p25 0.100, p50 0.200, p75 0.300, p90 0.400,"
         " longest 0.400\n  0.100 0.200 0.300 0.400"

@@ -60,7 +60,7 @@ def test_stream_is_split_into_transactions_at_xid_events():
     assert ends_of_transactions(stream[:-1]) == []
 
 
-def test_a_transaction_arrives_when_its_last_byte_arrives():
+def test_transaction_arrival_time_is_when_its_last_byte_was_received():
     """In whatever pieces, and whatever follows it."""
     assert times([10, 20], [(1.0, 4), (2.0, 6), (3.0, 10)]) == [2.0, 3.0]
     assert times([10, 20], [(1.0, 20)]) == [1.0, 1.0]

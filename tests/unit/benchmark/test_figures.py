@@ -84,9 +84,7 @@ def test_the_reported_ratio_is_the_median_of_the_ratios_of_each_round():
     ("how", "reads", "expected"),
     [(How.SPEED, 1, [0.5]), (How.SPEED, 10, [5.0]), (How.FACTOR, 1, [2.0]), (How.ADDED, 1, [4.0])],
 )
-def test_measurement_is_compared_with_its_reference_using_the_rows_comparison_method(
-    how, reads, expected
-):
+def test_benchmark_row_compares_with_its_baseline_by_the_configured_method(how, reads, expected):
     """Twice as slow, ten times as much, twice as long, and four more."""
     row = Row(name="it", how=how, reference="other", reads=reads)
     assert against(row, [8.0], [4.0]) == expected
@@ -105,7 +103,7 @@ def test_a_ratio_between_two_runs_with_ten_readers_is_not_multiplied_by_ten():
     assert against(row, [2.0], [3.0]) == [1.5]
 
 
-def test_a_speed_target_is_a_minimum_and_a_limit_target_is_a_maximum():
+def test_speed_targets_are_lower_bounds_and_limit_targets_are_upper_bounds():
     """At the target itself both are met."""
     speed = Row(name="it", how=How.SPEED, target=0.6)
     limit = Row(name="it", how=How.LIMIT, target=2.0)
@@ -113,7 +111,7 @@ def test_a_speed_target_is_a_minimum_and_a_limit_target_is_a_maximum():
     assert [is_met(limit, each) for each in (1.9, 2.0, 2.1)] == [True, True, False]
 
 
-def test_summary_keeps_the_meaning_of_legacy_report_keys():
+def test_benchmark_summary_computes_rates_from_the_median_and_memory_from_the_peak():
     """Rates come from the median, memory is the highest of all turns, CPU is told for each MB."""
     result = summarize("small", throughput(), LOAD, turns=3)
     assert result["workload"] == "small"
@@ -138,7 +136,7 @@ def test_the_throughput_of_many_readers_is_summed_and_compared_with_a_single_rea
     assert row["cpu_ms_per_mb"] == 10.0
 
 
-def test_a_minimum_event_rate_can_be_missed_even_if_the_ratio_target_is_met():
+def test_benchmark_can_meet_its_ratio_target_and_still_miss_its_minimum_event_rate():
     """Three nodes must take half a million small events a second, whatever mysqlbinlog does."""
     series = Series()
     series.add("mysqlbinlog --raw", 1.0)
@@ -173,7 +171,7 @@ def test_the_median_and_the_longest_failover_time_have_separate_targets():
     assert median["values"] == [0.12, 0.14, 0.9]
 
 
-def test_the_memory_of_a_run_is_the_highest_of_all_its_measurements():
+def test_benchmark_reports_the_peak_memory_across_all_measurements():
     """Those of which no memory was taken do not count."""
     series = throughput()
     series.add("dump", 1.0, Usage(anonymous_bytes=260_000_000))
@@ -183,7 +181,7 @@ def test_the_memory_of_a_run_is_the_highest_of_all_its_measurements():
     assert len(row["values"]) == 2
 
 
-def test_missing_measurements_are_omitted():
+def test_benchmark_summary_omits_rows_that_have_no_measurements():
     """A part that was cut short has fewer rows, not rows of zeros."""
     assert summarize("idle", Series(), Load(), turns=3)["measurements"] == []
 
@@ -193,7 +191,7 @@ def test_delays_are_computed_only_for_transactions_that_were_sent_and_received()
     assert delays({1: 10.0, 2: 11.0, 3: 12.0}, {3: 12.5, 1: 10.25, 9: 99.0}) == [0.25, 0.5]
 
 
-def test_an_outage_ends_when_a_transaction_sent_after_the_leader_died_arrives():
+def test_measured_outage_ends_at_the_first_transaction_sent_after_the_leader_died():
     """What was on its way already proves nothing about the new leader."""
     sent = {1: 9.0, 2: 10.05, 3: 10.5, 4: 10.6}
     early = {1: 10.2, 2: 10.3}

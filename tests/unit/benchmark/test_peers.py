@@ -15,7 +15,7 @@ def cells(table: PeerTable) -> list[list[str]]:
     return [re.split(r" {2,}", line.strip()) for line in table.text().splitlines()]
 
 
-def test_the_ratio_is_taken_within_each_round_and_not_between_the_medians():
+def test_benchmark_ratio_is_computed_per_round_not_from_the_medians():
     table = PeerTable(["group", KINGBUS], ratio_to=["group"])
     for group, kingbus in ((100.0, 200.0), (200.0, 100.0), (400.0, 300.0)):
         table.add("group", "rate", group)
@@ -27,7 +27,7 @@ def test_the_ratio_is_taken_within_each_round_and_not_between_the_medians():
     ]
 
 
-def test_a_row_has_no_ratio_if_the_peer_has_no_value_or_zero():
+def test_benchmark_table_omits_the_ratio_if_the_competitors_value_is_missing_or_zero():
     table = PeerTable(["group", KINGBUS], ratio_to=["group"])
     table.add(KINGBUS, "guard", 0.25)
     table.add("group", "commits", 0)
@@ -37,7 +37,7 @@ def test_a_row_has_no_ratio_if_the_peer_has_no_value_or_zero():
 
 
 @pytest.mark.process
-def test_a_file_system_without_a_disk_is_described_as_such():
+def test_tmpfs_is_described_as_in_memory_in_the_benchmark_report():
     assert disks.describe(Path("/dev/shm")) == "tmpfs in memory"
 
 

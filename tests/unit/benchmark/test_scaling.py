@@ -82,7 +82,9 @@ def test_measurement_noise_never_makes_the_model_predict_lower_cost_for_more_loa
         pytest.param(Traffic(rate=1000, size=10_000), 0.1, 0, id="leader's network"),
     ],
 )
-def test_the_tightest_limit_decides_the_number_of_replicas(model, traffic, gbit, replicas):
+def test_scaling_model_derives_replicas_per_node_from_the_tightest_resource_limit(
+    model, traffic, gbit, replicas
+):
     assert model.replicas_per_node(traffic, gbit=gbit) == replicas
 
 

@@ -51,7 +51,7 @@ def test_numbers_are_shown_with_three_significant_digits():
     ]
 
 
-def test_columns_are_as_wide_as_their_contents():
+def test_benchmark_table_columns_are_as_wide_as_their_contents():
     """Names to the left, figures to the right; titles stand across."""
     lines = aligned([("", "a", "long"), ("a title that is wide",), ("name", "100", "1")])
     assert lines == ["        a  long", "a title that is wide", "name  100     1"]
@@ -67,7 +67,7 @@ def test_the_table_shows_which_targets_were_met_and_which_were_missed():
     assert "small: 100 transactions, 400000 bytes each" in text
 
 
-def test_an_older_report_can_still_be_shown_and_compared():
+def test_benchmark_report_in_the_old_format_can_be_displayed_and_compared():
     """It has medians only: nothing is said about differences, the factor is."""
     assert any("4.00" in line and "≥ 0.60" in line for line in report_lines(OLDER))
     (row,) = compare(results(2.0, 2.0, 2.0), OLDER, by_turn=False)
@@ -84,7 +84,7 @@ def test_two_git_commits_are_compared_round_by_round():
     assert row["verdict"] == "worse"
 
 
-def test_a_difference_is_reported_only_if_every_round_shows_it():
+def test_benchmark_comparison_reports_a_difference_only_if_all_rounds_agree():
     """And two turns say nothing at all."""
     (row,) = compare(results(2.0, 2.0, 2.0), results(3.0, 3.0, 1.9), by_turn=True)
     assert row["verdict"] == "no difference seen"

@@ -67,7 +67,7 @@ def test_an_exited_process_reports_zero_memory_and_cpu_time():
     assert watching.cpu_seconds([ended.pid]) == 0
 
 
-def test_a_watch_records_memory_page_cache_and_cpu_time_of_a_process(tmp_path):
+def test_process_monitor_records_memory_page_cache_and_cpu_time(tmp_path):
     """It looks at the end, too, so that something short is not missed."""
     (tmp_path / "file").write_bytes(bytes(100_000))
     with watching.Watch([os.getpid()], [tmp_path]) as watch:
@@ -217,7 +217,7 @@ def test_unknown_git_commit_is_rejected_with_its_name(tmp_path):
 
 
 @pytest.mark.process
-def test_a_reader_that_cannot_log_in_ends_the_measurement():
+def test_benchmark_fails_if_any_binlog_reader_cannot_start_its_dump():
     """Nine of ten readers would look faster than ten."""
     with pytest.raises(AssertionError, match="did not get as far as its dump"):
         drain_by_many(port=free_port(), user="replica", password="wrong", count=1)

@@ -166,7 +166,7 @@ def test_transaction_length_that_does_not_match_event_boundaries_is_rejected(len
         split_by_length(codes, ends, np.array([length, 100]), position=0, carried=None)
 
 
-def test_a_transaction_open_from_the_previous_batch_must_end_at_its_declared_position():
+def test_transaction_spanning_two_batches_must_end_at_its_declared_length():
     """What was open before the run ends at its position, or the run is refused."""
     codes = np.array([C.STATEMENT, C.END, C.GTID], dtype=np.uint8)
     ends = np.array([50, 80, 100])
@@ -203,7 +203,7 @@ def test_statements_are_classified_like_mysqls_transaction_boundary_parser(text,
     assert classify_query(text) is code
 
 
-def test_the_parsing_phase_of_an_open_transaction_carries_over_to_the_next_batch():
+def test_transaction_boundary_parser_keeps_its_state_across_batches():
     """Behind BEGIN a statement does not end the transaction; behind the GTID event it does."""
     inside = OpenTransaction(phase=TransactionPhase.INSIDE)
     before = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)

@@ -105,7 +105,7 @@ def test_the_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes
     assert artificial.format_description_for_dump(in_use, from_start=True) == FDE_97_START
 
 
-def test_artificial_events_match_the_bytes_of_real_servers():
+def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers():
     """A fake rotate and both heartbeats are built byte for byte as captured."""
     rotate = Rotate.decode(ROTATE_97, crc_bytes=4)
     assert (rotate.position, rotate.file_name) == (4, "binlog.000002")

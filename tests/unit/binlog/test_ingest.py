@@ -358,7 +358,7 @@ def test_open_transaction_is_buffered_until_it_ends_or_the_batch_is_full():
     check_against_relay_state([first, second, third])
 
 
-def test_a_partial_batch_is_returned_only_when_the_stream_is_idle():
+def test_undersized_event_batch_is_emitted_only_when_the_binlog_stream_is_idle():
     """Under load batches have about the size asked for; no packet is cut."""
     file = BinlogFile("bin.1").begin()
     for number in range(1, 200):
@@ -518,7 +518,7 @@ def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
         assert not batches
 
 
-def test_a_different_file_with_the_name_of_a_stored_file_is_detected():
+def test_binlog_with_a_known_name_but_another_creation_time_raises_different_file_error():
     """The time in its FORMAT_DESCRIPTION tells it apart, on resume and when it comes later."""
     file = three_transactions()
     held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -534,7 +534,7 @@ def test_a_different_file_with_the_name_of_a_stored_file_is_detected():
     assert isinstance(error, MalformedStreamError)
 
 
-def test_a_gtid_dump_that_starts_inside_a_file_leaves_a_gap():
+def test_gtid_dump_that_skips_the_start_of_a_binlog_records_a_gap():
     """The heartbeat behind a skipped stretch becomes the gap of the batch that follows."""
     file = three_transactions()
     sent = list(file.sent_from(4))
@@ -554,7 +554,7 @@ def test_a_gtid_dump_that_starts_inside_a_file_leaves_a_gap():
         assert state.visible.position == file.position
 
 
-def test_a_gtid_dump_into_a_stored_file_continues_at_the_end_of_the_stored_part():
+def test_gtid_dump_of_a_partly_stored_binlog_drops_events_that_are_already_stored():
     """What is below the known position is dropped; a skipped stretch beyond it is a gap."""
     file = three_transactions()
     known = file.events[6].end
@@ -774,7 +774,7 @@ def test_a_source_without_gtid_events_is_ingested_by_position_but_refused_in_gti
         assert check_against_relay_state(batches).visible.position == file.position
 
 
-def test_a_heartbeat_makes_a_new_file_of_an_idle_source_without_gtids_visible():
+def test_heartbeat_publishes_a_new_header_only_binlog_of_a_source_without_gtids():
     """Such a file of 5.6 has one event, and a heartbeat shows that no other is on its way."""
     file = BinlogFile("bin.1", version=OLD).format_description()
     sent = [*file.sent_from(4), file.heartbeat(file.position)]
@@ -783,7 +783,7 @@ def test_a_heartbeat_makes_a_new_file_of_an_idle_source_without_gtids_visible():
     assert check_against_relay_state(batches).visible.position == file.position
 
 
-def test_a_transaction_sent_twice_is_refused():
+def test_duplicate_gtid_in_the_binlog_stream_is_a_fatal_error():
     """Each transaction once: a GTID that the relay has already stops the receiver."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     executed = GtidSet()
@@ -794,7 +794,7 @@ def test_a_transaction_sent_twice_is_refused():
     assert isinstance(error, InconsistentTransactionError) and error.fatal and not batches
 
 
-def test_a_file_that_ends_inside_a_transaction_is_refused():
+def test_binlog_that_ends_inside_a_transaction_raises_inconsistent_transaction_error():
     """Nothing may follow half a transaction but its rest."""
     file = BinlogFile("bin.1", version=OLD).begin()
     file.transaction(A, 1, [BEGIN, rows(20)], closed=False)

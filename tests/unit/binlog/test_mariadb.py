@@ -130,7 +130,9 @@ def test_events_captured_from_mariadb_are_parsed() -> None:
 @pytest.mark.parametrize("crc", [True, False])
 @pytest.mark.parametrize("capability", range(5))
 @pytest.mark.parametrize("annotate", [True, False])
-def test_replacement_events_have_the_length_of_the_original_events(crc, capability, annotate):
+def test_dummy_events_for_older_replicas_have_the_same_length_as_the_replaced_events(
+    crc, capability, annotate
+):
     """And an intact checksum; what is left out is so only for who tolerates holes."""
     table = unsupported_event_types(capability, annotate=annotate)
     for stored in some_of_everything(crc=crc).events:
@@ -267,7 +269,7 @@ def padded(*sizes, gtids_before=None):
 
 
 @pytest.mark.parametrize("length_max", [0xFFFFFF, 300])
-def test_another_servers_file_of_the_same_name_is_never_mistaken_for_the_stored_file(length_max):
+def test_same_named_binlog_of_another_server_is_never_appended_to_the_stored_binlog(length_max):
     """Its name and start time are equal. Wherever its next transaction lies, before the stored end,
     exactly up to it, across it or after it, none of it is left out or joined to the held file."""
     held = padded(40, 900)
@@ -286,7 +288,7 @@ def test_another_servers_file_of_the_same_name_is_never_mistaken_for_the_stored_
     assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
 
 
-def test_another_servers_file_is_detected_by_its_header_its_end_or_its_bytes():
+def test_same_named_binlog_of_another_server_is_detected_by_header_length_or_content():
     """It begins after other GTIDs, is closed earlier, or has no event where the relay asks."""
     point = resumed(padded(40, 900))
     other_head = padded(40, 900, gtids_before=gtids("7-1-1"))

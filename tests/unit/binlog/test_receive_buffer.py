@@ -92,7 +92,7 @@ def test_packet_offsets_of_many_small_events_are_found_without_walking_each_leng
     assert (guessed.tolist(), stop) == (offsets, len(data))
 
 
-def test_packets_are_found_across_a_length_that_carries_into_the_highest_byte() -> None:
+def test_packet_scan_handles_a_packet_length_that_crosses_the_64_kib_boundary() -> None:
     """An event of 65,535 bytes has a packet whose length differs in the highest byte."""
     small = b"".join(event_packet(b"x", at) for at in range(1000))
     data = small + event_packet(bytes(0xFFFF - 19)) + small

@@ -90,7 +90,9 @@ def command_with(way: list[str]) -> tuple[Command, FieldDescriptor]:
 
 
 @pytest.mark.parametrize("way", list(new_fields(Command.DESCRIPTOR)), ids=".".join)
-def test_command_fields_unknown_to_released_members_require_a_newer_version(way: list[str]) -> None:
+def test_raft_command_fields_added_since_the_last_release_require_a_newer_version(
+    way: list[str],
+) -> None:
     """Or it stops at it; a new field has to be thought of in `version_needed`, or here."""
     command, field = command_with(way)
     if name_of(field) in CARRIED | ONLY_STORED:

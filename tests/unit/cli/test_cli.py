@@ -240,7 +240,9 @@ def test_status_lists_the_recoveries(api: RunningApi, capsys: Captured) -> None:
     ]  # fmt: skip
 
 
-def test_status_without_a_leader_still_shows_this_node(api: RunningApi, capsys: Captured) -> None:
+def test_status_command_succeeds_and_reports_no_leader_when_there_is_none(
+    api: RunningApi, capsys: Captured
+) -> None:
     """What the leader alone knows is told as missing."""
     api.pair.shared.leader_id = 0
 

@@ -16,7 +16,7 @@ def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:
     return [each.partition(":")[0] for each in surroundings(parsed, joins=joins)]
 
 
-def test_a_reserve_larger_than_the_disk_is_reported(tmp_path: Path) -> None:
+def test_config_check_reports_reserve_data_size_larger_than_the_disk(tmp_path: Path) -> None:
     """What is held counts as room, also in a directory that is not there yet."""
     assert found(tmp_path) == []
     assert found(tmp_path, reserve_data_size="900TB") == ["reserve-data-size"]
@@ -43,7 +43,7 @@ def test_a_new_single_member_cluster_with_a_non_loopback_peer_url_is_reported(
         ("n1=http://127.0.0.1:1", False),
     ],
 )
-def test_an_initial_cluster_with_one_name_for_all_nodes_causes_a_warning(
+def test_config_warns_if_initial_cluster_gives_all_nodes_the_same_name(
     tmp_path: Path, members: str, warned: bool
 ) -> None:
     """A file that was copied without another name makes as many clusters as machines."""

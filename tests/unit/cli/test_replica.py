@@ -58,7 +58,7 @@ def test_replica_statements_are_refused_for_a_relay_without_gtids() -> None:
         _build_attach_statements(FOUND | {"by_position": True}, NODES, "repl", "", "", tls=False)
 
 
-def test_moving_a_semi_sync_replica_needs_a_relay_that_acknowledges() -> None:
+def test_attaching_a_replica_warns_if_the_source_uses_semi_sync_but_the_relay_does_not() -> None:
     source = {"source_semi_sync": {"enabled": "ON"}, "semi_sync": False}
     assert "source set --semi-sync" in next(_find_attach_warnings(source))
     assert not list(_find_attach_warnings(source | {"semi_sync": True}))

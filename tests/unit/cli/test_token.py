@@ -31,7 +31,9 @@ def test_join_tokens_can_be_created_listed_and_revoked(
 
 
 @pytest.mark.parametrize("ttl", ["soon", "0s", "1M"])
-def test_an_invalid_ttl_is_refused(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_token_create_rejects_an_invalid_ttl_with_exit_code_2(
+    ttl: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert invoke(["token", "create", "--ttl", ttl]) == 2
     assert f"--ttl {ttl}" in capsys.readouterr().err
 

@@ -106,7 +106,7 @@ def test_accounts_with_a_host_part_can_be_created_changed_and_dropped(
         assert list(stored().values()) == after
 
 
-def test_drop_names_the_accounts_of_that_name_that_remain(
+def test_user_drop_warns_about_remaining_accounts_with_the_same_name_and_another_host(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for account in ("app", "app@10.1.%"):

@@ -48,7 +48,7 @@ def test_every_difference_between_client_outputs_is_reported(
     assert says in difference(reading(*told).transactions, reading(*FULL).transactions)
 
 
-def test_an_unfinished_transaction_is_not_reported_yet() -> None:
+def test_client_output_parser_ignores_a_transaction_until_it_is_complete() -> None:
     """Its mark does not count, and whoever goes on without it gets it again."""
     made = reading(("u:1", ("mark-1.",)), whole=False)
     assert not made.has("mark-1.")
@@ -93,7 +93,7 @@ def test_changes_without_commit_markers_are_grouped_into_transactions_by_gtid() 
 
 
 @pytest.mark.parametrize("line", ["", "Exception in thread main", "[]", "{}", '{"no": "kind"}'])
-def test_lines_in_an_unexpected_format_are_refused(line: str) -> None:
+def test_client_output_parser_raises_on_a_line_in_an_unexpected_format(line: str) -> None:
     """With the line in the error."""
     with pytest.raises(UnreadableError, match="not as agreed"):
         Reading().take(line)

@@ -4,7 +4,7 @@ from tests.drills.clients.table import ATTACH, COLUMNS, GTID, RESUME, TLS, Row, 
 from tests.drills.clients.tools import comparable
 
 
-def test_a_failed_check_is_not_overwritten_by_a_later_success() -> None:
+def test_failed_compatibility_check_is_not_overwritten_by_a_later_success() -> None:
     """Nor is a row with one good; and only the first line of a reason is shown."""
     row = Row(client="c")
     row.yes(*COLUMNS)

@@ -392,7 +392,7 @@ def expected(name: str, fault: Fault) -> dict[str, object]:
 
 
 @pytest.mark.process
-def test_each_alert_fires_only_for_its_own_fault(tmp_path: Path) -> None:
+def test_each_prometheus_alert_fires_only_for_its_own_fault_scenario(tmp_path: Path) -> None:
     """All alerts are looked at for each fault."""
     assert {name for fault in FAULTS.values() for name in fault.alerts} == set(generated.WRITTEN)
     files = []

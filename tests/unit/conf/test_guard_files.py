@@ -72,7 +72,7 @@ def test_the_guard_of_a_pod_shares_no_volume_with_the_node() -> None:
 
 
 @pytest.mark.process
-def test_the_script_for_proxysql_leaves_only_the_primary_online(tmp_path: Path) -> None:
+def test_proxysql_script_marks_only_the_current_primary_as_online(tmp_path: Path) -> None:
     """ProxySQL is not run. Its admin interface is SQLite, which gets the script's statement."""
     stand_ins = {
         "curl": 'case "$*" in *off/*) exit 7;; *"/primary/$PRIMARY") echo 200;;'

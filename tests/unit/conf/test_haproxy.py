@@ -107,7 +107,9 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
-def test_haproxy_changes_the_primary_only_on_a_definite_answer_from_a_node(site: Site) -> None:
+def test_haproxy_keeps_its_primary_backend_until_a_node_reports_a_different_primary(
+    site: Site,
+) -> None:
     assert not site.reached(), "at its start HAProxy takes the replicas for up"
     for state, server in (("knows", site.servers[1]), ("0.3.0", site.servers[2])):
         site.primary, site.states = server, ["leaderless", "frozen", state]

@@ -74,7 +74,7 @@ async def test_missing_systemd_notify_socket_causes_no_error(
 
 @pytest.mark.process
 @pytest.mark.parametrize("name", ["kingbus.service", "kingbus-guard.service"])
-def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
+def test_systemd_analyze_verify_accepts_the_unit_files(tmp_path: Path, name: str) -> None:
     """It would complain about an unknown setting or value. The program itself is not here."""
     text, programs = re.subn(
         r"^(Exec\w+=)/opt/kingbus/bin/kingbus ",

@@ -201,7 +201,7 @@ def test_a_password_in_a_url_is_never_shown() -> None:
         ({"auth": {"read-token-file": "f"}}, "auth.token-file", "needed"),
     ],
 )
-def test_each_invalid_setting_gives_exactly_one_problem_at_its_key(
+def test_each_invalid_config_value_gives_exactly_one_error_naming_its_key(
     changes: dict[str, object], key: str, part: str
 ) -> None:
     """Each of these gives exactly one problem, at this key."""

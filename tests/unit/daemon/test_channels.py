@@ -16,7 +16,7 @@ from tests.support.relay_logs import binlog
 from tests.support.relay_node import Applied
 
 
-async def test_adding_a_channel_wakes_waiters_even_if_a_snapshot_already_had_its_state(
+async def test_channel_waiters_wake_on_channel_creation_even_if_a_snapshot_already_had_it(
     tmp_path: Path,
 ) -> None:
     """The log begins before the channel was added, the channel's state in it is of later: who
@@ -94,7 +94,7 @@ async def test_a_failure_in_the_default_channel_stops_the_node(autojump_clock: o
         await channels.run()
 
 
-async def test_a_channel_that_reuses_the_name_of_a_removed_channel_is_a_new_channel(
+async def test_recreating_a_removed_channel_starts_fresh_tasks_and_metrics(
     autojump_clock: object,
 ) -> None:
     """The tasks of the first end, its metrics are gone, and those of the second begin."""

@@ -21,7 +21,7 @@ class StalledDisk:
         return []
 
 
-async def test_a_stale_health_check_result_is_exported_as_a_problem(autojump_clock):
+async def test_stale_health_check_result_is_exported_as_a_problem_metric(autojump_clock):
     disk = StalledDisk()
 
     async def examine():

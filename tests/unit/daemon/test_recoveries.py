@@ -79,7 +79,7 @@ class Kept:
         return self.state.users["r"].expires - time.time()
 
 
-async def test_a_recovery_expires_sooner_after_all_its_data_has_been_sent() -> None:
+async def test_recovery_lease_is_shortened_once_all_binlog_data_has_been_sent() -> None:
     """An hour after its server, wherever that is connected; a server that is there keeps it."""
     pair = Pair()
     leader, follower = Kept(pair, pair.n1), Kept(pair, pair.n2)

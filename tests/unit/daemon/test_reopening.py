@@ -3,7 +3,7 @@
 from kingbus.daemon.reopening import COPY_FAILURES_MAX, INSTALLED_COPIES_MAX, CopyCount
 
 
-def test_trim_before_each_log_copy_does_not_exhaust_the_copy_attempts_early() -> None:
+def test_one_log_trim_before_each_log_copy_does_not_reduce_the_copy_retry_limit() -> None:
     count = CopyCount()
     for _ in range(INSTALLED_COPIES_MAX):
         assert not count.is_exhausted
@@ -13,13 +13,13 @@ def test_trim_before_each_log_copy_does_not_exhaust_the_copy_attempts_early() ->
     assert count.is_exhausted
 
 
-def test_log_trim_does_not_use_up_the_last_copy_attempt() -> None:
+def test_log_trim_does_not_consume_the_last_log_copy_retry() -> None:
     count = CopyCount(installed=INSTALLED_COPIES_MAX - 1, failures=COPY_FAILURES_MAX - 1)
     count.count_log_trim()
     assert not count.is_exhausted
 
 
-def test_repeated_log_trims_without_a_copy_exhaust_the_attempts() -> None:
+def test_repeated_log_trims_without_a_log_copy_reach_the_retry_limit() -> None:
     count = CopyCount()
     for _ in range(1 + COPY_FAILURES_MAX):
         assert not count.is_exhausted
@@ -27,7 +27,7 @@ def test_repeated_log_trims_without_a_copy_exhaust_the_attempts() -> None:
     assert count.is_exhausted
 
 
-def test_repeated_failed_copy_installations_exhaust_the_attempts() -> None:
+def test_repeated_failures_to_install_a_log_copy_reach_the_retry_limit() -> None:
     count = CopyCount()
     for _ in range(COPY_FAILURES_MAX):
         assert not count.is_exhausted

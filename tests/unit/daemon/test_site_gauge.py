@@ -68,25 +68,27 @@ def _not_judged(text: str) -> list[tuple[str, float]]:
     return [(text, -1)] * len(STATUS_QUESTIONS)
 
 
-def test_the_site_gauges_show_the_new_primary_after_a_failover(relay: Facts) -> None:
+def test_topology_metrics_show_the_new_primary_after_a_failover(relay: Facts) -> None:
     before = _guarded(relay, OLD, NEW)
     assert _exported(before) == [(OLD, 0), ("safe", 0), (NEW, 0), ("1 running", 0)]
     after = _guarded(relay, NEW, OLD, obstacle="the cool-down ends in 17 s")
     assert _exported(after) == [(NEW, 0), ("safe", 0), ("nobody", 1), ("1 running", 0)]
 
 
-def test_the_site_gauges_give_no_rating_for_a_plain_relay(relay: Facts) -> None:
+def test_topology_metrics_have_no_health_rating_without_managed_mysql_servers(relay: Facts) -> None:
     assert _exported(relay) == _not_judged("only a relay")
 
 
-def test_site_gauges_report_unknown_without_a_leader(relay: Facts) -> None:
+def test_topology_metrics_report_unknown_without_a_raft_leader(relay: Facts) -> None:
     report = _guarded(relay, OLD, NEW)
     for member in report["cluster"]:
         put(member, isLeader=False)
     assert _exported(report) == _not_judged("unknown")
 
 
-def test_site_gauges_are_exported_per_channel_until_the_channel_is_removed(relay: Facts) -> None:
+def test_topology_metrics_are_exported_per_channel_until_the_channel_is_removed(
+    relay: Facts,
+) -> None:
     sources = {
         "eu": _guarded(relay, OLD, NEW)["source"],
         "new": relay["source"] | {"mysql_addr": "", "status": "stopped"},
@@ -99,7 +101,7 @@ def test_site_gauges_are_exported_per_channel_until_the_channel_is_removed(relay
     assert _exported(relay, "eu") == []
 
 
-def test_site_gauges_report_unknown_for_a_malformed_status_reply(relay: Facts) -> None:
+def test_topology_metrics_report_unknown_for_a_malformed_status_reply(relay: Facts) -> None:
     report = _guarded(relay, OLD, NEW)
     put(report["source"], instances=[{}])
     assert _exported(report) == _not_judged("unknown")

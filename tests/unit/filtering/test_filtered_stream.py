@@ -164,7 +164,7 @@ def test_a_client_resumes_after_any_event(log, pads):
         (Type.TRANSACTION_PAYLOAD, payload([XID])[1][:-9]),
     ],
 )
-def test_no_part_of_a_short_transaction_that_cannot_be_filtered_is_sent(event):
+def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent(event):
     whole, sent = [GTID, query(b"BEGIN"), XID], []
     with pytest.raises(UnfilterableError) as raised:
         sent.extend(filtered([*whole, *whole[:2], event, XID]))
@@ -231,7 +231,7 @@ def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
         ("10.11.18-MariaDB", b"", False),
     ],
 )
-def test_only_mysql_5_query_events_show_that_a_statement_was_not_executed(version, more, expected):
+def test_query_event_is_flagged_as_not_executed_only_for_mysql_5_sources(version, more, expected):
     event = query(b"DELETE FROM `shop`.`a`", status=b"\4" + b"\x0c\0" * 3 + more)
     decoded = Query.decode(build_event(*event, server_id=1, crc=False))
     assert decoded.was_not_run(version) == expected

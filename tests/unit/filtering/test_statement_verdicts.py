@@ -128,17 +128,17 @@ def verdict(
 
 
 @pytest.mark.parametrize("text", KEPT.splitlines())
-def test_statements_that_the_replica_needs_are_kept(text: str) -> None:
+def test_table_filter_keeps_statements_that_affect_the_selected_tables(text: str) -> None:
     assert verdict(text) == FilterDecision(Action.KEEP)
 
 
 @pytest.mark.parametrize("text", DROPPED.splitlines())
-def test_statements_that_the_replica_does_not_need_are_dropped(text: str) -> None:
+def test_table_filter_drops_statements_that_do_not_affect_the_selected_tables(text: str) -> None:
     assert verdict(text) == FilterDecision(Action.DROP)
 
 
 @pytest.mark.parametrize("text", REFUSED.splitlines())
-def test_a_refused_statement_does_not_reveal_the_names_of_hidden_tables(text: str) -> None:
+def test_table_filter_error_does_not_reveal_the_names_of_filtered_tables(text: str) -> None:
     assert verdict(text).action is Action.REFUSE
     assert "secret" not in repr(verdict(text))
 
@@ -156,13 +156,15 @@ def test_rewritten_statements_have_the_expected_text(text: str) -> None:
         "ALTER TABLE secret UNION (a)",
     ],
 )
-def test_a_statement_that_links_to_an_unlisted_table_is_refused_as_not_skippable(text: str) -> None:
+def test_statement_linking_a_selected_table_to_a_filtered_table_is_a_permanent_error(
+    text: str,
+) -> None:
     assert verdict(text).is_lasting
     assert "crm.a" in verdict(text).reason
     assert "secret" not in verdict(text).reason
 
 
-def test_the_length_of_a_statement_does_not_change_how_it_is_filtered(
+def test_table_filter_decision_does_not_depend_on_statement_length(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     texts = [*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED]
@@ -171,7 +173,7 @@ def test_the_length_of_a_statement_does_not_change_how_it_is_filtered(
     assert list(map(verdict, texts)) == wanted
 
 
-def test_a_data_change_is_dropped_unless_it_may_affect_the_listed_tables() -> None:
+def test_table_filter_drops_statement_format_dml_unless_it_may_affect_selected_tables() -> None:
     statements, sums = StatementFilter(PATTERNS), b"DELETE FROM t WHERE db = 'a' AND tbl = 'b'"
     for text, status, action in (
         (b"DELETE FROM t", b"\x0c\x02p\0q\0", Action.DROP),

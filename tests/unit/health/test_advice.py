@@ -37,7 +37,7 @@ def test_the_advice_for_a_source_that_purges_too_early_is_a_longer_binlog_retent
     assert actions(healthy, fault)["source-purges"].endswith(action)
 
 
-def test_a_backup_taken_after_an_archive_gap_clears_the_finding(healthy: Facts) -> None:
+def test_archive_gap_warning_clears_once_a_newer_backup_is_recorded(healthy: Facts) -> None:
     assert "kingbus backup note" in actions(healthy, archive(files_missing=2))["archive-gap"]
     assert actions(healthy, archive(files_missing=2, backup_after_gap="new")) == {}
 

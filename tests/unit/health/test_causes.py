@@ -79,7 +79,7 @@ def test_dead_replica_and_the_failover_it_blocks_merge_into_one_finding(
     assert found.text.endswith("no other server could replace a dead source")
 
 
-def test_a_suspect_replica_explains_a_blocked_failover_only_if_it_is_the_only_replica(
+def test_suspect_replica_is_shown_as_the_cause_of_blocked_failover_only_if_it_is_alone(
     healthy: Facts,
 ) -> None:
     problems = (
@@ -90,7 +90,9 @@ def test_a_suspect_replica_explains_a_blocked_failover_only_if_it_is_the_only_re
     assert len(shown(healthy, site(*problems, replicas=(REPLICA, OTHER)))[1]) == 2
 
 
-def test_a_failover_obstacle_is_merged_into_a_finding_with_the_same_action(healthy: Facts) -> None:
+def test_failover_not_ready_warning_is_merged_into_a_problem_with_the_same_fix(
+    healthy: Facts,
+) -> None:
     action = PROBLEM_KINDS_BY_CODE["semi-sync-off"].action
     problems = (problem(code, SOURCE, action) for code in ("semi-sync-off", "failover-unready"))
     (found,) = shown(healthy, site(*problems))[1]

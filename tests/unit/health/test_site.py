@@ -90,7 +90,7 @@ def shown(report: Any, capsys: Captured) -> str:
     return capsys.readouterr().out
 
 
-def test_healthy_site_shows_primary_commit_safety_failover_readiness_and_guards(
+def test_healthy_status_shows_primary_commit_safety_failover_readiness_and_guards(
     healthy: Facts, capsys: Captured
 ) -> None:
     """The successor is the guard's choice, even if the rows suggest another."""
@@ -122,7 +122,7 @@ def test_healthy_site_shows_primary_commit_safety_failover_readiness_and_guards(
     assert json.loads(json.dumps(site_of(report))) == site_of(report)
 
 
-def test_several_source_addresses_alone_do_not_show_the_primary_overview(
+def test_status_omits_the_primary_section_if_servers_are_only_listed_as_source_addresses(
     healthy: Facts, capsys: Captured
 ) -> None:
     """With semi-sync it keeps the line about a failover below its source."""
@@ -170,7 +170,7 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
         ({"instances": [instance(2, suspect="it crashed")]}, "successor", "unknown"),
     ],
 )
-def test_site_status_is_not_ok_when_the_supporting_facts_are_missing(
+def test_topology_status_is_not_ok_when_the_data_needed_to_judge_it_is_missing(
     healthy: Facts, told: Facts, question: str, words: str
 ) -> None:
     site: Any = site_of(guarded(healthy, **told))
@@ -238,14 +238,16 @@ def test_status_mentions_a_failover_for_one_hour_afterwards(healthy: Facts) -> N
     assert told(age=10, state="called-off") is None
 
 
-def test_the_first_line_of_a_site_counts_its_warnings(healthy: Facts, capsys: Captured) -> None:
+def test_first_status_line_includes_the_number_of_warnings(
+    healthy: Facts, capsys: Captured
+) -> None:
     assert "But note" not in shown(guarded(healthy), capsys)
     down = problem("instance-down", "db2:3306")
     first = shown(guarded(healthy, problems=[down]), capsys).splitlines()[0]
     assert first.startswith("OK 3 of 3 members up") and first.endswith("But note 1 warning:")
 
 
-def test_the_failover_obstacle_of_a_single_instance_is_shown_once(
+def test_status_shows_the_reason_that_blocks_failover_only_once_for_a_single_replica(
     healthy: Facts, capsys: Captured
 ) -> None:
     obstacle = "the only candidate is the source"

@@ -35,7 +35,7 @@ def sections(capsys: Captured) -> dict[str, list[str]]:
     return found
 
 
-def test_status_lists_the_replicas_of_all_members_by_urgency(
+def test_status_lists_the_replicas_of_all_members_with_the_most_urgent_first(
     api: RunningApi, capsys: Captured
 ) -> None:
     """With their node, by urgency; one that is away is no attached one, whatever names it has."""

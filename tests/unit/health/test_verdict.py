@@ -80,7 +80,7 @@ def members(*up: bool, leader: int = 0, learners: int = 0) -> list[dict[str, Any
         ),
     ],
 )
-def test_the_verdict_and_exit_code_follow_from_the_members_and_the_source(
+def test_health_verdict_and_exit_code_depend_on_member_and_source_status(
     cluster: list[dict[str, Any]], source: dict[str, Any], told: str, code: int
 ) -> None:
     """Voters count, learners are missed only."""

@@ -70,7 +70,9 @@ def test_a_letter_case_mismatch_is_an_error_unless_quoted_or_case_is_ignored() -
         ("s.*,!s._t_old", "t _t_new", "_t_old"),
     ],
 )
-def test_wildcards_include_and_exclusions_win(text: str, listed: str, others: str) -> None:
+def test_exclusion_patterns_take_precedence_over_wildcard_patterns(
+    text: str, listed: str, others: str
+) -> None:
     patterns = TablePatterns.parse(text)
     tables = f"{listed} {others}".split()
     assert [table for table in tables if patterns.matches("s", table)] == listed.split()
@@ -111,7 +113,7 @@ def test_database_matches_the_patterns_unless_all_its_matching_tables_are_exclud
     ]
 
 
-def test_a_pattern_that_matches_only_excluded_tables_is_unmatched() -> None:
+def test_pattern_matching_only_excluded_tables_is_reported_as_matching_nothing() -> None:
     patterns, tables = TablePatterns.parse("s.a*,s.b*,!s.b1,!s.c"), [("s", "a1"), ("s", "b1")]
     assert patterns.unmatched(tables) == ("s.b*",)
     assert patterns.unmatched_exclusions(tables) == ("!s.c",)

@@ -246,7 +246,7 @@ def test_voter_replacement_goes_through_a_joint_configuration():
         ),
     ],
 )
-def test_invalid_replacements_are_refused(change, error):
+def test_voter_replacement_rejects_learners_unknown_members_and_duplicate_urls(change, error):
     """Learners, unknown members, by a voter or by somebody at the address of another."""
     with pytest.raises(error):
         cluster_of(1, 2, 3, learners=(4,)).check(change)
@@ -263,7 +263,7 @@ def test_voter_replacement_needs_a_live_majority_in_old_and_new_configuration():
             found.check_health(change, active)
 
 
-def test_a_change_needs_a_live_majority_in_every_configuration_that_it_passes_through():
+def test_membership_change_needs_a_live_majority_in_every_intermediate_configuration():
     """Every change of up to five voters and a learner, whoever is up: it passes exactly when those
     who are up are a majority in each configuration that it leads through, to the last."""
 
@@ -311,7 +311,7 @@ def test_a_change_needs_a_live_majority_in_every_configuration_that_it_passes_th
         ((1, 2), remove(1), {1}, "that are down"),
     ],
 )
-def test_the_hint_of_a_refusal_mentions_down_members_only_if_there_are_any(
+def test_membership_change_error_mentions_down_members_only_if_some_are_down(
     members, change, active, hint
 ):
     """It speaks of members that are down only where there are some."""

@@ -80,7 +80,7 @@ def test_member_names_with_separators_spaces_or_control_characters_are_rejected(
         check_member_name(name)
 
 
-def test_the_id_of_an_initial_member_follows_from_name_and_urls():
+def test_initial_member_id_is_a_sha1_of_the_name_and_sorted_peer_urls():
     """Pinned: the first eight bytes of SHA-1 over name and sorted URLs; disks depend on it."""
     digest = hashlib.sha1(b"n1\0http://h:1\0http://h:2").digest()
 

@@ -14,7 +14,7 @@ def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
 
 
 @pytest.mark.parametrize("charset", [UTF8, *WIDE], ids=lambda each: each.name)
-def test_a_marker_result_set_is_split_from_earlier_replies_at_any_block_size(
+def test_sentinel_query_result_is_found_in_the_reply_stream_at_any_read_size(
     charset: Charset,
 ) -> None:
     name = "0123456789abcdef"

@@ -77,7 +77,7 @@ def test_password_verifier_round_trips_and_accepts_only_its_own_password() -> No
     assert not verifier.check_password(b"hunter3")
 
 
-def test_a_verifier_stored_without_a_native_hash_is_read_back_without_one() -> None:
+def test_password_verifier_without_a_native_password_hash_loads_without_that_hash() -> None:
     """Users that no old replica needs have no unsalted hash stored."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT, native=False)
 

@@ -10,7 +10,7 @@ from kingbus.mysql.server import ServerConnection
 from tests.support.mysql.logins import logged_in
 
 
-def test_a_client_over_the_memory_budget_is_refused() -> None:
+def test_client_over_the_shared_memory_limit_gets_error_4081() -> None:
     """With error 4081; the others go on, and what goes away gives all back."""
     account = ClientMemory(all_max=100)
     shares = [Share(account) for _ in range(3)]

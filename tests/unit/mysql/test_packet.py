@@ -47,7 +47,9 @@ def test_packets_do_not_depend_on_how_bytes_arrive(payloads: list[bytes], cuts: 
         (2 * FULL, [FULL, FULL, 0]),
     ],
 )
-def test_long_payloads_are_split_and_joined(size: int, parts: list[int]) -> None:
+def test_payloads_of_16_mib_or_more_are_split_into_packets_and_reassembled(
+    size: int, parts: list[int]
+) -> None:
     """A payload of an exact multiple of 16 MiB - 1 ends with an empty packet."""
     payload = b"k" * size
     data, after = encode_payload(payload, 255)

@@ -178,7 +178,7 @@ def test_connection_attributes_of_64_kib_are_accepted() -> None:
     assert conn.send_error(caught.value)[3] == 2
 
 
-def test_old_replicas_are_switched_to_native_with_the_same_salt() -> None:
+def test_native_password_client_without_a_scramble_gets_an_auth_switch_with_same_salt() -> None:
     """A client that names the native plugin and sends no scramble is asked for one."""
     conn = connection()
     scramble = native_scramble(PASSWORD, SALT)
@@ -253,7 +253,7 @@ def test_native_login_over_tls_returns_a_password_based_proof_of_the_certificate
         assert sent.endswith(bytes.fromhex(OK) + (told if plugin == NATIVE else b""))
 
 
-def test_a_greeting_may_name_the_native_plugin() -> None:
+def test_native_password_greeting_lets_a_client_log_in_without_an_auth_switch() -> None:
     """Then a client answers with its scramble at once."""
     conn = connection(auth_plugin=NATIVE)
     events, _ = login(conn, KNOWN, answer(native_scramble(PASSWORD, SALT), NATIVE))

@@ -16,7 +16,7 @@ def enter(limiter: ConnectionLimiter, *hosts: str) -> list[Slot]:
     return [each for each in found if each is not None]
 
 
-async def test_the_oldest_idle_connection_of_the_busiest_address_is_closed() -> None:
+async def test_connection_limit_evicts_the_oldest_idle_connection_of_the_busiest_address() -> None:
     """An address with many connections loses its first one; other addresses lose none."""
     limiter = ConnectionLimiter("x", Limits(total=4, each_address=4, unauthenticated=4))
     other, first, second, third = enter(limiter, "10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.2")

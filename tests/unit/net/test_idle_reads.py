@@ -41,13 +41,13 @@ def run(scene):
     return trio.run(limited, clock=IdleClock(trio.abc.Instrument()))
 
 
-def test_idle_reads_continue_until_the_callback_asks_to_wake_the_task(wire):
+def test_socket_reads_in_the_event_loop_continue_until_the_callback_wakes_the_task(wire):
     wire.far.send(b"abcd")
     assert run(lambda: wire.wait(lambda: wire.taken != b"abc")) is False
     assert wire.taken == b"abc"
 
 
-def test_with_another_trio_clock_the_task_does_the_read_itself(wire):
+def test_idle_reads_are_disabled_when_trio_runs_with_a_different_clock(wire):
     wire.far.send(b"a")
     assert trio.run(wire.wait, lambda: True) is True
     assert wire.taken == b""

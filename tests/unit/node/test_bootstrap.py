@@ -140,7 +140,7 @@ def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_stat
         ),
     ],
 )
-def test_contradictions_between_the_disk_and_the_configuration_are_refused(
+def test_startup_fails_if_the_data_directory_contradicts_the_configuration(
     config, how, error, complaint
 ):
     """Each contradiction between disk and configuration has its error."""
@@ -188,7 +188,9 @@ async def test_bootstrap_can_be_repeated_while_the_log_is_empty(directory):
         ),
     ],
 )
-async def test_bootstrap_is_refused_when_a_peer_objects(directory, answer, error, complaint):
+async def test_bootstrap_fails_if_a_peer_reports_lost_data_another_cluster_or_a_removal(
+    directory, answer, error, complaint
+):
     """Lost data, another cluster, a removal: one peer that says so is enough."""
     with pytest.raises(error, match=complaint):
         await prepared(directory, ask=answers(h3=answer))
@@ -381,7 +383,7 @@ async def test_a_restart_uses_the_members_on_disk_and_ignores_the_initial_cluste
     assert any("ignored" in note for note in found.notes)
 
 
-async def test_a_restart_before_any_entry_was_applied_needs_only_the_cluster_id(directory):
+async def test_node_restarted_before_applying_any_entry_starts_with_only_the_cluster_id(directory):
     """A joiner that crashed early knows its cluster's id and nothing else, which is enough."""
     directory.set_identity(identity_of("a"))
     write_something(directory)
@@ -404,7 +406,7 @@ async def test_joiner_restarted_before_applying_entries_remembers_the_cluster_me
     assert found.foreseen is None, "what is applied counts"
 
 
-async def test_a_joiner_knows_after_a_restart_that_its_log_is_behind(directory):
+async def test_joining_node_restarted_while_catching_up_keeps_the_newer_member_list(directory):
     """Otherwise it would take the cluster's former key, which its log names, for the right one."""
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
@@ -426,7 +428,7 @@ async def test_joiner_restarted_with_an_empty_log_joins_again_under_the_same_id(
 
 
 @pytest.mark.parametrize("kept", [b"", b"\xff", CLUSTER.to_record().SerializeToString()])
-async def test_a_joiner_survives_losing_its_saved_members(directory, kept):
+async def test_joining_node_starts_even_if_its_saved_member_list_is_corrupt(directory, kept):
     """Damaged, or not of this member: the leader comes by itself."""
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
@@ -478,7 +480,7 @@ async def test_stored_node_identity_never_changes(directory):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(other)))
 
 
-async def test_a_running_member_reports_its_cluster_leader_and_bootstrapped_members():
+async def test_discovery_rpc_returns_cluster_leader_and_already_bootstrapped_members():
     """Over real sockets: a live member tells its cluster, and who has taken part."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")

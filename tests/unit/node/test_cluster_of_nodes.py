@@ -290,7 +290,7 @@ async def test_a_member_joins_a_running_cluster():
         assert cluster.members["d"].node.role == "follower"
 
 
-async def test_the_second_member_begins_as_learner_and_is_promoted():
+async def test_second_member_of_a_single_node_cluster_joins_as_learner_and_is_then_promoted():
     """A one-node cluster can decide while the second one comes up, then has two voters."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -628,7 +628,7 @@ async def test_back_to_back_membership_changes_all_succeed():
         assert len(leader.node.cluster.removed) == 30
 
 
-async def test_a_membership_change_right_after_an_election_waits_to_learn_who_is_up():
+async def test_membership_change_right_after_an_election_waits_for_peer_liveness_and_succeeds():
     """Asked the moment it leads it has heard from hardly anybody: the change is made all the same,
     a removal, a promotion and a replacement."""
     async with loopback_cluster("a", "b", "c", "d", "e") as cluster:
@@ -703,7 +703,7 @@ async def test_leadership_is_not_transferred_to_a_member_that_is_down():
             await leader.node.handover.transfer(None)
 
 
-async def test_a_member_stays_up_while_its_connections_are_reopened():
+async def test_peer_is_not_reported_down_while_its_connections_are_being_reopened():
     """Otherwise its replicas would be told to leave. One that cannot be reached again is down."""
     async with loopback_cluster("a", "b") as cluster:
         a, idb = await cluster.elect("a"), cluster.ids["b"]
@@ -823,7 +823,7 @@ async def test_leadership_transfer_skips_an_unhealthy_member(avoided, is_asked):
         assert (await cluster.wait_leader(other_than="a")).name != avoided
 
 
-async def test_if_leadership_returns_to_an_unfit_member_it_is_transferred_to_a_third_member():
+async def test_leader_with_a_full_disk_that_regains_leadership_hands_it_to_a_third_member():
     """Members of earlier versions do not say that their disks are full too."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node

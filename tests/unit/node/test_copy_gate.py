@@ -8,7 +8,7 @@ def declines(gate: CopyGate) -> bool:
     return gate.outgoing([Message(MessageType.HEARTBEAT_RESP)])[0].reject
 
 
-def test_appends_are_declined_only_while_the_log_is_far_behind_and_copying_is_enabled() -> None:
+def test_far_behind_member_rejects_raft_appends_only_if_bulk_log_copy_is_enabled() -> None:
     gate = CopyGate(lambda: 50)
     gate.entries_min = 100
     assert gate.admits_message(Message(MessageType.APP, commit=149)) and not declines(gate)

@@ -31,7 +31,7 @@ async def joiner(nursery, *, name="n4", token="ab"):
     return f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 
 
-async def test_dial_back_succeeds_if_the_joiner_has_the_requested_name_and_token(nursery):
+async def test_join_reachability_check_passes_if_the_node_has_the_expected_name_and_token(nursery):
     """Name and token as in the request: nothing is raised, as often as it is asked."""
     url = await joiner(nursery)
     for _ in range(2):
@@ -39,21 +39,23 @@ async def test_dial_back_succeeds_if_the_joiner_has_the_requested_name_and_token
 
 
 @pytest.mark.parametrize(("name", "token"), [("n5", "ab"), ("n4", "cd"), ("n4", "")])
-async def test_dial_back_fails_if_the_joiner_has_another_name_or_token(nursery, name, token):
+async def test_join_reachability_check_fails_if_the_node_has_another_name_or_token(
+    nursery, name, token
+):
     """Another name or another token: somebody else answers there."""
     url = await joiner(nursery)
     with pytest.raises(DialBackError, match="that sent the request"):
         await dial_back(url, name=name, token=token)
 
 
-async def test_dial_back_fails_if_a_running_member_answers_instead_of_the_joiner():
+async def test_join_reachability_check_fails_if_an_existing_member_answers_at_the_url():
     """A running member answers `health` too, but without any token."""
     async with loopback_cluster("a") as cluster:
         with pytest.raises(DialBackError, match="that sent the request"):
             await dial_back(cluster.url("a"), name="a", token="ab")
 
 
-async def test_dial_back_to_an_unreachable_address_names_the_joiner_and_the_address(nursery):
+async def test_join_reachability_check_error_names_the_node_and_the_unreachable_address(nursery):
     """Refused or silent: the error names the joiner and the address, within the time given."""
     listener = await open_listener("127.0.0.1", 0)
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
@@ -64,7 +66,7 @@ async def test_dial_back_to_an_unreachable_address_names_the_joiner_and_the_addr
         await dial_back(url, name="n4", token="ab")
 
 
-async def test_joiner_answers_only_the_dial_back_request(nursery):
+async def test_joining_node_answers_no_rpc_except_the_reachability_check(nursery):
     """It belongs to no cluster yet: every other question is unknown to it."""
     url = await joiner(nursery)
     assert (await call_url(url, "cluster", timeout_seconds=5)).status == 404

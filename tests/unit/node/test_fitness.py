@@ -29,7 +29,7 @@ def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
         (voter(GREETING), voter(), "reaches"),
     ],
 )
-def test_leader_transfers_leadership_to_a_healthier_voter_and_gives_the_reason(leader, other, why):
+def test_healthier_voter_is_chosen_for_leadership_transfer_with_a_reason(leader, other, why):
     assert why in find_fitter_voters(leader, {2: other})[2]
 
 

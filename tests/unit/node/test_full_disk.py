@@ -108,7 +108,7 @@ async def test_full_disk_is_fatal_without_a_handler_that_waits_for_free_space(au
         await append.run()
 
 
-async def test_free_space_is_rechecked_on_request(autojump_clock):
+async def test_log_writer_rechecks_free_disk_space_immediately_when_asked(autojump_clock):
     """It does not wait until the log is idle, which that of a busy source never is."""
     log = Log()
     noted = []

@@ -538,7 +538,7 @@ def test_rule_11_duplicate_binlog_batch_does_not_change_the_relay_state():
     assert not state.apply(2, command, packet_bytes=len(packets)).accepted
 
 
-async def test_rule_11_proposals_are_not_forwarded(nursery, autojump_clock):
+async def test_rule_11_follower_does_not_forward_proposals_to_the_leader(nursery, autojump_clock):
     """Neither the node's own nor another's: whoever proposes must be able to follow the outcome."""
     bench = Bench()
     nursery.start_soon(bench.node.run)

@@ -26,7 +26,9 @@ async def port(nursery):
 
 
 @pytest.mark.parametrize("kind", ["plain", "encrypted", "certified"])
-async def test_a_visiting_member_without_an_invitation_is_detected(port, kind):
+async def test_connection_from_a_member_of_an_existing_cluster_is_detected_before_bootstrap(
+    port, kind
+):
     """Also one that requires a certificate, and therefore sends no hello."""
     visitors, url = port
     hello = stranger_hello()

@@ -28,7 +28,7 @@ def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
         ((0, 6, 3), False),
     ],
 )
-def test_the_lag_limit_for_catching_up_is_stricter_than_for_staying_caught_up(
+def test_lag_threshold_for_becoming_caught_up_is_stricter_than_for_staying_caught_up(
     waits: tuple[float, ...], *, has_caught_up: bool
 ) -> None:
     evidence, now = after(*waits)
@@ -49,7 +49,7 @@ def test_a_members_lag_grows_while_its_reply_is_outstanding() -> None:
     assert not late.has_caught_up
 
 
-def test_a_member_that_was_disconnected_must_prove_again_that_it_has_caught_up() -> None:
+def test_member_counts_as_lagging_after_losing_contact_until_it_catches_up_again() -> None:
     evidence, now = after(0)
     now += LEADER_SILENCE_SECONDS_MAX + 1
     assert evidence.lag(now) == Lag(has_caught_up=False)

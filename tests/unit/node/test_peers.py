@@ -27,7 +27,7 @@ async def pass_on(newcomer, peer):
 
 
 @pytest.mark.parametrize("kind", ["HEARTBEAT", "PRE_VOTE"])
-async def test_a_reply_from_a_member_without_a_log_does_not_count_as_participation(
+async def test_raft_reply_from_a_node_with_an_empty_log_does_not_mark_it_as_bootstrapped(
     nursery, autojump_clock, kind
 ):
     newcomer, peer = await newcomer_and_peer(nursery)
@@ -39,7 +39,7 @@ async def test_a_reply_from_a_member_without_a_log_does_not_count_as_participati
     assert not peer.peers.took_part(NEWCOMER)
 
 
-async def test_a_read_index_request_without_a_log_does_not_count_as_participation(
+async def test_read_index_request_from_a_node_with_an_empty_log_does_not_mark_it_bootstrapped(
     nursery, autojump_clock
 ):
     """An original voter asks for a read index as soon as it knows a leader."""
@@ -57,7 +57,7 @@ async def test_a_read_index_request_without_a_log_does_not_count_as_participatio
     [("VOTE", {}), ("APP", {"entries": [Entry(1, 1)]}), ("APP", {"index": 5, "log_term": 1})],
     ids=["vote", "append", "rejected append"],
 )
-async def test_a_member_counts_as_participating_once_its_hard_state_is_written(
+async def test_node_is_marked_as_bootstrapped_once_its_raft_hard_state_is_written(
     nursery, autojump_clock, kind, fields
 ):
     newcomer, peer = await newcomer_and_peer(nursery)

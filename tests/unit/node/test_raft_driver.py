@@ -237,7 +237,7 @@ def adding(index, number):
     return Entry(1, index, EntryType.CONF_CHANGE_V2, change.encode())
 
 
-async def test_joiner_uses_the_membership_from_the_join_reply_until_it_has_caught_up(
+async def test_joining_node_keeps_the_current_member_list_while_replaying_older_conf_changes(
     nursery, autojump_clock
 ):
     """While it applies the log's old memberships it keeps talking to the members of today."""
@@ -293,7 +293,9 @@ async def test_leadership_counts_from_an_entry_of_its_own_term(nursery, autojump
     assert bench.node.leadership.term == 2
 
 
-async def test_postponed_work_is_finished_before_more_entries_are_applied(nursery, autojump_clock):
+async def test_state_machine_finishes_deferred_steps_before_the_next_entries_are_applied(
+    nursery, autojump_clock
+):
     """In turns of the event loop of their own."""
     bench = Bench(apply_bytes_max=50)
     apply, done = bench.machine.apply, []
@@ -403,7 +405,7 @@ async def test_a_sole_voter_campaigns_once_while_its_disk_is_slow(nursery, autoj
     assert bench.node.role == "leader"
 
 
-async def test_a_heartbeat_that_commits_beyond_the_log_reveals_a_stale_data_directory(
+async def test_heartbeat_commit_index_beyond_the_local_log_raises_stale_directory_error(
     autojump_clock,
 ):
     """Its heartbeat commits what this member had acknowledged: an older copy was put back."""

@@ -27,7 +27,7 @@ def test_snapshot_fails_when_its_connection_is_lost():
     assert snapshots.take(1.0) == [(2, False)]
 
 
-def test_snapshot_fails_if_the_receiver_reconnects_after_it_was_sent():
+def test_snapshot_send_counts_as_failed_if_the_follower_reconnects_afterwards():
     """Unless it opened its present one before the snapshot was sent."""
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 5.0)
@@ -46,7 +46,7 @@ def test_unacknowledged_snapshot_times_out():
     assert snapshots.take(5.0 + SNAPSHOT_SECONDS_MAX) == [(2, False)]
 
 
-def test_snapshot_outcomes_of_an_earlier_term_are_dropped():
+def test_snapshot_send_results_from_an_earlier_leadership_term_are_discarded():
     """The core does not ask for outcomes of an earlier leadership."""
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 0.0)

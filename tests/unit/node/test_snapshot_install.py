@@ -471,7 +471,7 @@ async def test_snapshot_is_postponed_until_the_state_machine_can_provide_one(
     assert len(host.of(MessageType.SNAP)) == 1
 
 
-async def test_a_snapshot_too_large_for_a_frame_is_not_made(
+async def test_snapshot_over_the_size_limit_is_not_sent_and_the_leader_keeps_running(
     nursery, autojump_clock, host, monkeypatch
 ):
     """It is said, and the node goes on."""

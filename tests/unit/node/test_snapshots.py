@@ -193,7 +193,9 @@ async def test_member_offline_during_a_purge_catches_up_from_a_snapshot(open_sto
         await eventually(lambda: back.node.status().catch_up is None, "caught up")
 
 
-async def test_a_member_catches_up_although_its_acknowledgement_is_lost(open_stores, monkeypatch):
+async def test_member_catches_up_from_a_snapshot_even_if_its_snapshot_ack_is_lost(
+    open_stores, monkeypatch
+):
     """Its connections to the leader are reopened just then; those of the leader stay."""
     monkeypatch.setattr(sent_snapshots, "SNAPSHOT_SECONDS_MAX", float("inf"))
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
@@ -214,7 +216,7 @@ async def test_a_member_catches_up_although_its_acknowledgement_is_lost(open_sto
         assert lost
 
 
-async def test_a_member_that_caught_up_from_a_snapshot_starts_again(open_stores):
+async def test_member_that_caught_up_from_a_snapshot_can_restart(open_stores):
     """What it has on disk fits together, and it can lead: its own snapshots are as good."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)

@@ -84,7 +84,9 @@ def appends(bench):
     return [(each.to, len(each.entries), each.commit) for each in sent]
 
 
-async def test_a_follower_acknowledges_an_append_without_a_task_switch(nursery, mock_clock):
+async def test_follower_acknowledges_an_append_synchronously_without_yielding_to_other_tasks(
+    nursery, mock_clock
+):
     """No other task has to run."""
     bench = await follower(nursery, Writer())
     bench.append(FIRST, commit=2)
@@ -95,7 +97,9 @@ async def test_a_follower_acknowledges_an_append_without_a_task_switch(nursery, 
     )
 
 
-async def test_small_append_waits_for_a_preceding_large_append(nursery, mock_clock):
+async def test_small_raft_append_is_not_written_before_a_preceding_large_append(
+    nursery, mock_clock
+):
     """The large one goes to a thread, and what follows waits for it."""
     bench = await follower(nursery, Writer())
     large = Entry(1, 2, data=bytes(STEADY_ENTRY_BYTES_MAX + 1))
@@ -209,7 +213,9 @@ async def test_commit_notifies_the_proposer_then_followers_then_local_readers(nu
     assert (appends(bench), bench.machine.flushed) == ([(2, 0, 2), (3, 0, 1)], 2)
 
 
-async def test_follower_reports_in_each_ack_whether_it_has_readers(nursery, mock_clock):
+async def test_follower_append_ack_tells_the_leader_whether_replicas_are_attached(
+    nursery, mock_clock
+):
     """In each acknowledgement, so that a new reader waits for no heartbeat."""
     bench = await follower(nursery, Writer())
     bench.machine.is_read = False
@@ -288,7 +294,7 @@ async def test_leader_with_slow_disk_writes_stays_on_the_fast_path(nursery, mock
         assert bench.node.write_seconds == pytest.approx(0.1)
 
 
-async def test_a_proposer_can_use_the_fast_path_right_after_a_general_path_proposal(
+async def test_fast_path_proposal_is_accepted_right_after_a_slow_path_proposal_is_applied(
     nursery, mock_clock
 ):
     """It may run before the loop, which was woken by the same entry."""
@@ -301,7 +307,7 @@ async def test_a_proposer_can_use_the_fast_path_right_after_a_general_path_propo
     assert bench.node.propose_steady(b"y", lambda _: None)
 
 
-async def test_follower_returns_to_the_fast_path_without_a_pause(nursery, mock_clock):
+async def test_follower_resumes_inline_log_writes_right_after_a_threaded_write(nursery, mock_clock):
     """An entry that arrives during a write of the general path does not follow it there."""
     writer = Writer()
     bench = await follower(nursery, writer)

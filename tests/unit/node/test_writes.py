@@ -69,7 +69,7 @@ def test_one_write_leaves_what_many_would(messages):
     assert (log, state, responses) == (wanted_log, wanted_state, wanted_responses)
 
 
-def test_a_new_commit_index_alone_needs_no_write():
+def test_commit_index_change_alone_does_not_trigger_a_log_write():
     """Commit alone waits for the next write; a vote, a term or an entry does not."""
     saved = HardState(3, 1, 10)
 

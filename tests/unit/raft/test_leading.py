@@ -306,7 +306,7 @@ def test_reporting_a_snapshot_result_puts_the_peer_back_into_probe_state(
     assert progress.pending_snapshot == 0
 
 
-def test_an_old_snapshot_is_ignored() -> None:
+def test_snapshot_older_than_the_commit_index_is_ignored() -> None:
     """The answer tells how far this node is."""
     cluster = led()
     cluster.propose(1, b"x")
@@ -482,7 +482,7 @@ def test_a_leader_ignores_messages_from_non_members(kind: MessageType) -> None:
 # Reads
 
 
-def test_reads_that_wait_for_the_first_commit_are_limited() -> None:
+def test_read_index_requests_queued_before_the_leaders_first_commit_are_capped() -> None:
     """What is more than the limit is dropped."""
     cluster = Cluster(nodes=3)
     cluster.settle()
@@ -493,7 +493,7 @@ def test_reads_that_wait_for_the_first_commit_are_limited() -> None:
     assert len(raft.reads_before_commit) == PENDING_MAX
 
 
-def test_reads_that_wait_for_a_quorum_are_limited() -> None:
+def test_read_index_requests_waiting_for_a_quorum_are_capped() -> None:
     """What is more than the limit is dropped; one round answers all the others."""
     cluster = led()
     for number in range(PENDING_MAX + 1):
@@ -506,7 +506,7 @@ def test_reads_that_wait_for_a_quorum_are_limited() -> None:
     assert answered == [b"%d" % number for number in range(PENDING_MAX)]
 
 
-def test_a_read_is_confirmed_by_a_quorum() -> None:
+def test_read_index_is_answered_only_after_a_quorum_confirms_leadership() -> None:
     """Not by the leader alone, which may have been deposed without knowing."""
     cluster = led()
     cluster[1].read_index(b"r")
@@ -530,7 +530,7 @@ def test_a_pending_read_is_dropped_when_leadership_ends() -> None:
     assert cluster.hosts[1].reads == []
 
 
-def test_a_read_waits_for_the_first_commit_of_the_term() -> None:
+def test_read_index_waits_for_the_leaders_first_commit_in_its_term() -> None:
     """Before it the commit index may be behind what earlier leaders acknowledged."""
     cluster = led()
     index = cluster.propose(1, b"x")

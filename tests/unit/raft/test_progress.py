@@ -130,7 +130,7 @@ def test_stale_append_ack_does_not_lower_the_match_index() -> None:
     assert (peer.match, peer.next) == (12, 13)
 
 
-def test_a_commit_index_is_sent_only_if_it_is_new_to_the_peer() -> None:
+def test_commit_index_is_sent_to_a_follower_only_if_it_has_not_been_sent_already() -> None:
     """Not when it was sent, and not beyond what the peer was sent."""
     peer = progress(next=9)
     peer.note_sent_commit(6)
@@ -140,7 +140,7 @@ def test_a_commit_index_is_sent_only_if_it_is_new_to_the_peer() -> None:
     assert not peer.can_bump_commit(20)
 
 
-def test_the_text_of_a_progress_shows_every_property_that_is_set() -> None:
+def test_progress_str_includes_state_indexes_and_all_active_flags() -> None:
     """Every property shows when it is there."""
     peer = progress()
     assert str(peer) == "StateProbe match=5 next=6"

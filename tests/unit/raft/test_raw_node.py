@@ -156,7 +156,7 @@ def test_local_messages_from_peers_are_refused() -> None:
     node.step(Message(MessageType.STORAGE_APPEND_RESP, 1, APPEND_THREAD, term=1))
 
 
-def test_a_node_update_or_an_impossible_change_leaves_the_configuration_unchanged() -> None:
+def test_update_node_or_invalid_conf_change_leaves_the_conf_state_unchanged() -> None:
     """An update leaves the configuration; what cannot be applied raises and leaves it too."""
     node, _ = make()
     node.bootstrap([(1, b"")])
@@ -173,7 +173,9 @@ def test_a_node_update_or_an_impossible_change_leaves_the_configuration_unchange
     "conf_state",
     [ConfState(learners=(1,)), ConfState((1, 2), (2,)), ConfState((1, 2), auto_leave=True)],
 )
-def test_a_snapshot_with_an_impossible_configuration_changes_nothing(conf_state: ConfState) -> None:
+def test_snapshot_with_an_invalid_conf_state_raises_and_leaves_the_node_unchanged(
+    conf_state: ConfState,
+) -> None:
     """It is refused as a whole: log and configuration stay those of before."""
     node, storage = make()
     node.bootstrap([(1, b""), (2, b"")])
@@ -238,7 +240,7 @@ def test_raft_config_error_names_the_invalid_parameter(
     assert [problem.key for problem in caught.value.problems] == [key]
 
 
-def test_unreadable_entries_are_applied_after_their_repair() -> None:
+def test_committed_entries_that_storage_cannot_read_are_applied_once_repaired() -> None:
     class Damaged(MemoryStorage):
         is_repaired = False
 

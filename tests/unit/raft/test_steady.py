@@ -111,7 +111,7 @@ class Host:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_the_steady_and_general_paths_reach_the_same_state_and_send_the_same_messages(size):
+def test_raft_fast_path_and_normal_path_produce_the_same_state_and_messages(size):
     """Messages are lost, repeated and reordered, and leaders change."""
     rng, taken, voters = random.Random(size), Counter(), range(1, size + 1)
     pairs = {node: (Host(node, voters), Host(node, voters, taken)) for node in voters}

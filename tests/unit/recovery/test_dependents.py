@@ -136,14 +136,14 @@ OTHER = update(2, "a", "b")
     ],
 )
 @pytest.mark.parametrize("size", [2, 100])
-def test_transactions_that_depend_on_the_first_transaction_are_found(
+def test_transactions_that_depend_on_a_skipped_transaction_are_found(
     log: list[Transaction], dependent: list[int], doubtful: list[int], size: int
 ) -> None:
     found = found_in(log, size=size)
     assert (numbers(found.dependent), numbers(found.doubtful)) == (dependent, doubtful)
 
 
-def test_all_dependents_up_to_the_end_are_counted_but_only_the_first_are_listed() -> None:
+def test_all_dependent_transactions_are_counted_but_the_listing_is_truncated() -> None:
     found = found_in(["ALTER TABLE t DROP c", *map(insert, range(40))], "1:3", end=30, listed=2)
     assert numbers(found.dependent) == [2, *range(4, 31)]
     assert [each.gtid.rpartition(":")[2] for each in found.listed] == ["2", "4"]
@@ -226,7 +226,7 @@ def test_exactly_those_that_change_its_rows_depend_on_an_update(
     ],
 )
 @pytest.mark.parametrize("size", [2, 100])
-def test_no_dependents_remain_when_the_whole_dependency_chain_is_left_out(
+def test_no_dependent_transactions_are_reported_if_the_whole_chain_is_skipped(
     log: list[Transaction], size: int
 ) -> None:
     assert numbers(found_in(log, size=size, chained=True).dependent) == [2, 4]
@@ -239,6 +239,6 @@ def test_dependents_of_a_statement_format_update_are_found_for_any_table_name(ta
     assert numbers(found.dependent) == [2]
 
 
-def test_everything_depends_on_a_skipped_transaction_that_cannot_be_parsed() -> None:
+def test_all_later_transactions_depend_on_a_skipped_statement_that_cannot_be_parsed() -> None:
     found = found_in(["UPDATE [t] SET a = 'wrong'", update(1, "wrong", "later")])
     assert numbers(found.dependent) == [2]

@@ -59,7 +59,9 @@ async def test_a_backup_with_an_empty_gtid_set_needs_every_transaction(node: Rel
     assert plan.size == sum(part.until - 4 for part in plan.parts)
 
 
-async def test_purged_transactions_are_missing_unless_they_are_archived(node: RelayNode) -> None:
+async def test_recovery_plan_lists_purged_transactions_as_missing_unless_they_are_archived(
+    node: RelayNode,
+) -> None:
     archived = ArchivedNode(node)
     await archived.archive_all()
     node.command(Command(purge=Purge(first_index=node.relay.state.files[2].first_index)))
@@ -101,7 +103,9 @@ async def test_recovery_plan_is_refused_for_a_source_relayed_by_position(node: R
         await planned(node, "a:1-6", "a:10")
 
 
-async def test_a_position_maps_to_the_gtids_executed_there(node: RelayNode) -> None:
+async def test_binlog_position_is_converted_to_the_gtid_set_executed_before_it(
+    node: RelayNode,
+) -> None:
     """For every position between two transactions, in every file."""
     number = 0
     for file in files_of(4, 4, 4):

@@ -44,7 +44,9 @@ def test_channel_removal_deletes_its_rows_checkpoint_and_users(tmp_path: Path) -
     node.database.close()
 
 
-def test_reusing_a_removed_name_creates_a_new_channel_at_once(tmp_path: Path) -> None:
+def test_channel_can_be_recreated_under_the_same_name_right_after_its_removal(
+    tmp_path: Path,
+) -> None:
     """Even if all of it is applied together, with commands of the old channel that come late."""
     node = RelayNode(database=StateStore.open(tmp_path))
     one = add_channel(node, "one")
@@ -113,7 +115,7 @@ def test_removed_channels_do_not_count_towards_the_channel_limit() -> None:
     assert len(node.machine.named) == CHANNELS_MAX
 
 
-def test_an_older_version_refuses_a_channel_removal_and_the_resulting_state() -> None:
+def test_channel_removal_raises_the_command_and_state_format_version_to_8() -> None:
     """Both have version 8; before the first removal nothing has."""
     node = RelayNode()
     add_channel(node, "one")
@@ -141,7 +143,7 @@ async def test_readers_of_a_removed_channel_get_an_error() -> None:
 
 
 @pytest.mark.parametrize("is_used", [True, False])
-async def test_a_removed_channel_no_longer_keeps_old_log_entries(
+async def test_removed_channel_no_longer_prevents_raft_log_truncation(
     tmp_path: Path, is_used: bool
 ) -> None:
     """A removed channel keeps no entries, and a member can still begin from a snapshot."""

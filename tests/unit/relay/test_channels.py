@@ -250,7 +250,7 @@ def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -
     assert state.files[0].cut_position == position
 
 
-async def test_open_binlog_purge_at_a_marked_position_keeps_later_events() -> None:
+async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_marked_position() -> None:
     """Replicas that have what came before the mark continue in the file; others get error 1236."""
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -297,7 +297,7 @@ async def test_cdc_connector_can_open_a_partly_purged_binlog_but_never_skips_sil
         assert not other.raw
 
 
-def test_purge_mark_survives_a_restart_and_is_cleared_with_its_binlog_file() -> None:
+def test_pending_purge_position_survives_a_restart_and_is_cleared_on_binlog_rotation() -> None:
     """Until then it is kept, also over a restart."""
     node, quiet = quiet_and_busy()
     cut(quiet, mark=True)
@@ -416,7 +416,7 @@ async def test_whatever_has_happened_a_snapshot_leads_to_the_same_state(
 
 
 @pytest.mark.parametrize("how", ["purged", "cut", "empty"])
-async def test_a_member_that_starts_from_a_snapshot_reaches_the_same_state(
+async def test_member_restored_from_a_snapshot_has_the_same_state_in_every_channel(
     tmp_path: Path, how: str
 ) -> None:
     """With a purged channel, one that was cut and one without files, and also over a restart."""

@@ -88,7 +88,7 @@ def ahead(applied, term, rows, files, _):
     "write",
     [other_row, one_row_less, one_row_more, behind_the_last, other_file, other_state, ahead],
 )
-def test_the_check_reports_a_database_that_differs_from_the_log(member, write):
+def test_state_check_raises_if_the_state_database_differs_from_the_raft_log(member, write):
     """Different, missing and surplus rows, a wrong state, and an impossible index."""
     change(member, write)
 

@@ -79,7 +79,7 @@ async def test_read_chunk_skips_batches_of_a_large_event_before_the_requested_of
     assert node.log.reads - reads <= 4
 
 
-async def test_a_partly_stored_file_is_read_as_contiguous_bytes() -> None:
+async def test_partially_stored_binlog_is_read_as_contiguous_bytes_with_known_positions() -> None:
     """The held parts follow each other, and the position of each byte is known."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     for number in range(1, 5):

@@ -57,7 +57,9 @@ def test_how_entries_are_gathered_makes_no_difference(
     assert other.relay.state.digest() == feed.node.relay.state.digest()
 
 
-async def test_sessions_applied_together_leave_no_rows_of_abandoned_transactions() -> None:
+async def test_applying_receiver_sessions_in_one_batch_drops_their_unfinished_transactions() -> (
+    None
+):
     """Two abandoned transactions and two sessions in one run leave the same rows as one by one."""
     single = RelayNode()
     file = binlog(2)
@@ -99,7 +101,9 @@ class CutDatabase(MemoryDatabase):
 
 
 @pytest.mark.parametrize("writes", range(5))
-def test_a_crash_between_two_writes_of_an_apply_leaves_a_consistent_state(writes: int) -> None:
+def test_crash_between_two_database_writes_of_one_apply_leaves_a_consistent_state(
+    writes: int,
+) -> None:
     """Each write of a run has the checkpoint and the membership that belong to it.
 
     The run purges a file, then begins a session that abandons a transaction: one write cannot do
@@ -163,7 +167,7 @@ async def test_applied_index_advances_for_empty_conf_change_and_garbage_entries(
 
 
 @pytest.mark.parametrize("does_postponed", [True, False])
-def test_binlog_rotation_with_a_large_gtid_set_defers_work_and_survives_a_crash(
+def test_crash_right_after_a_binlog_rotation_with_a_large_gtid_set_loses_no_state(
     monkeypatch: pytest.MonkeyPatch, does_postponed: bool
 ) -> None:
     """The node does it in turns of their own. A crash before that loses nothing."""
@@ -270,7 +274,7 @@ def test_apply_cost_of_a_binlogs_first_entry_grows_with_the_executed_gtid_set(
     assert len(batches) > 1
 
 
-async def test_every_waiting_reader_is_woken_when_the_visible_end_moves() -> None:
+async def test_all_waiting_binlog_readers_wake_when_new_transactions_become_visible() -> None:
     """Thousands wait, and each sees every visible end that it waits for."""
     node = RelayNode()
     file = binlog(10)
@@ -322,7 +326,7 @@ async def test_unfinished_transaction_does_not_wake_waiting_readers() -> None:
             await woken.wait()
 
 
-async def test_a_row_read_never_returns_data_past_the_visible_end_at_its_start() -> None:
+async def test_index_read_racing_with_a_truncation_returns_no_discarded_events() -> None:
     """A row that is read while a session truncates it shows nothing of what was cut off."""
     node = RelayNode()
     file = binlog(3)
@@ -404,7 +408,7 @@ async def test_shared_batch_cache_is_limited_by_bytes(monkeypatch: pytest.Monkey
     assert (await node.relay.read_start(node.relay.state.files[-1])).count == 6
 
 
-def test_entries_applied_together_across_a_gap_leave_no_rows_from_before_the_gap() -> None:
+def test_accepted_gtid_gap_applied_in_a_batch_deletes_index_rows_of_earlier_binlogs() -> None:
     """A gap, a session and the next file are applied in one run, with files before them; a restart
     gives the same state.
     """

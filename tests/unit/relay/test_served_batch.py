@@ -29,7 +29,7 @@ def file_of(*transactions: int) -> BinlogFile:
     return file
 
 
-def test_the_size_of_a_batch_includes_its_parsed_metadata() -> None:
+def test_cached_batch_size_includes_its_parsed_metadata() -> None:
     """The first batch of a file contains a set twice, which takes memory once it is parsed."""
     previous = gtids(",".join(f"b:{number}" for number in range(1, 4001, 2)))
     file = BinlogFile("binlog.000001", UUID_A, previous)
@@ -57,7 +57,9 @@ def test_batch_maps_packets_to_binlog_positions_and_back() -> None:
 
 
 @pytest.mark.parametrize("cut", range(8, 12))
-def test_positions_are_right_in_a_batch_that_begins_or_ends_inside_an_event(cut: int) -> None:
+def test_binlog_positions_are_correct_in_a_batch_that_starts_or_ends_inside_an_event(
+    cut: int,
+) -> None:
     """Positions are also right in a batch that begins or ends inside an event."""
     file = file_of(1)
     file.transaction(3, sizes=[5, 33 << 20, 5])
@@ -122,7 +124,7 @@ def test_batch_gtid_filtering_distinguishes_source_uuids() -> None:
     ]
 
 
-def test_renumbering_changes_sequence_numbers_only() -> None:
+def test_renumbering_packets_changes_only_their_sequence_ids_and_copies_the_data() -> None:
     """It makes a copy, and the stored packets stay as they are."""
     file = file_of(*range(1, 100))
     packets = packets_of(file.events)

@@ -25,7 +25,7 @@ def files(count):
     return made
 
 
-async def test_a_snapshot_install_refuses_a_dump_before_its_first_event(autojump_clock):
+async def test_dump_started_during_a_snapshot_install_gets_retryable_error_1105(autojump_clock):
     """It gets an error after which a replica tries again, and is served after the installation."""
     node = RelayNode()
     node.hold(*files(2))
@@ -68,7 +68,9 @@ async def test_a_snapshot_install_ends_a_dump_to_a_slow_replica(autojump_clock):
     assert replica.refusal.code == 1105
 
 
-async def test_a_read_distinguishes_a_snapshot_install_from_other_cancellations(autojump_clock):
+async def test_only_a_snapshot_install_turns_a_cancelled_read_into_an_installing_error(
+    autojump_clock,
+):
     """A cancellation from elsewhere does not become an InstallingError."""
     node = RelayNode()
     with trio.move_on_after(1) as scope, node.relay.reading():
@@ -79,7 +81,7 @@ async def test_a_read_distinguishes_a_snapshot_install_from_other_cancellations(
         await trio.sleep_forever()
 
 
-def test_entries_before_the_first_file_are_kept_until_a_purge():
+def test_raft_entries_before_the_first_binlog_are_kept_until_a_binlog_purge():
     """Entries before the first file may still be needed by a member that is far behind."""
     node = RelayNode()
     snapshots = RelaySnapshots(relays=node.machine, database=Starts({}), runner=run_inline)

@@ -261,7 +261,7 @@ async def noted(node: RelayNode) -> RelayNode:
     return node
 
 
-async def test_dump_reads_the_log_once_per_indexed_span() -> None:
+async def test_dump_reads_each_indexed_range_of_log_entries_with_a_single_read() -> None:
     node = await noted(RelayNode())
     node.log.reads = 0
     replica = await node.dump(by_gtid())
@@ -269,7 +269,7 @@ async def test_dump_reads_the_log_once_per_indexed_span() -> None:
     assert node.log.reads <= len(node.database.notes) + 2 < 15
 
 
-async def test_a_reconnecting_replica_causes_no_read_of_spans_it_already_has() -> None:
+async def test_gtid_dump_does_not_read_log_ranges_that_the_replica_already_has() -> None:
     node = await noted(RelayNode())
     node.log.reads = 0
     await node.dump(by_gtid("a:1-99"))
@@ -285,7 +285,9 @@ async def test_a_reconnecting_replica_causes_no_read_of_spans_it_already_has() -
         ({"gtids": gtids("a:50")}, [50]),
     ],
 )
-async def test_a_search_reads_only_spans_that_may_match(criteria, expected) -> None:
+async def test_binlog_search_reads_only_log_ranges_whose_index_can_match(
+    criteria, expected
+) -> None:
     node = await noted(RelayNode())
     node.log.reads = 0
     assert numbers(await found(node.relay, **criteria)) == expected
@@ -424,7 +426,7 @@ async def test_filtered_log_scan_raises_if_its_next_binlog_file_was_purged() -> 
         await steps.next()
 
 
-async def test_a_span_covers_a_limited_number_of_log_entries(monkeypatch) -> None:
+async def test_each_span_index_record_covers_a_limited_number_of_raft_entries(monkeypatch) -> None:
     monkeypatch.setattr(runs, "SPAN_ENTRIES", 5)
     node = await noted(RelayNode())
     assert max(it.last_index - it.first_index for it in node.database.notes.values()) < 5

@@ -333,7 +333,7 @@ def test_fast_apply_path_accepts_only_the_next_event_batch() -> None:
     assert machine.apply_steady(entry)
 
 
-def test_a_batch_that_a_snapshot_contains_is_not_applied_again() -> None:
+def test_event_batch_already_covered_by_a_snapshot_is_not_applied_twice() -> None:
     """A channel may be ahead of the log."""
     twins, command, packets = before_a_batch()
     for node in (twins, twins.steady):
@@ -363,7 +363,7 @@ def at_the_end(node: RelayNode) -> Feed:
 @pytest.mark.parametrize(
     ("limit", "value"), [("CHECKPOINT_ENTRIES", 4), ("CHECKPOINT_BYTES", 1500)]
 )
-def test_the_steady_path_writes_checkpoints_as_often_as_the_general_path(
+def test_fast_apply_path_writes_checkpoints_as_often_as_the_normal_path(
     monkeypatch, limit, value
 ) -> None:
     monkeypatch.setattr(relays, limit, value)
@@ -384,7 +384,7 @@ def test_checkpoint_includes_channels_changed_only_by_the_fast_apply_path() -> N
     assert (twins.steady.taken, twins.steady.load().digest()) == (1, twins.machine.digest())
 
 
-async def test_a_requested_state_hash_is_computed_on_the_steady_path() -> None:
+async def test_fast_apply_path_computes_a_pending_state_hash_request() -> None:
     twins, command, packets = before_a_batch()
     found = []
 
@@ -400,7 +400,7 @@ async def test_a_requested_state_hash_is_computed_on_the_steady_path() -> None:
     assert found == [twins.machine.digest()]
 
 
-def test_rows_lost_in_a_crash_are_rebuilt_from_the_log() -> None:
+def test_unflushed_index_rows_lost_in_a_crash_are_rebuilt_from_the_raft_log() -> None:
     twins = Twins()
     feed = at_the_end(twins)
     for _ in range(3):
@@ -414,7 +414,7 @@ def test_rows_lost_in_a_crash_are_rebuilt_from_the_log() -> None:
     assert stored(node.database) == stored(twins.database)
 
 
-async def test_a_position_is_found_before_its_row_is_flushed_to_the_database(tmp_path) -> None:
+async def test_binlog_position_lookup_finds_index_rows_that_are_not_yet_flushed(tmp_path) -> None:
     twins, command, packets = before_a_batch()
     store = StateStore.open(tmp_path / "state")
     try:
@@ -434,7 +434,7 @@ def waiting() -> Together:
 
 
 @pytest.mark.parametrize("count", [1, DUMPS_PER_ROUND, DUMPS_PER_ROUND + 1])
-async def test_a_few_dumps_are_served_before_any_other_task_runs(count) -> None:
+async def test_new_events_are_sent_inline_to_a_small_number_of_waiting_replicas(count) -> None:
     node = SteadyNode()
     feed, replicas = at_the_end(node), [waiting() for _ in range(count)]
     async with sending(node) as attach:
@@ -459,7 +459,7 @@ async def test_a_few_dumps_are_served_before_any_other_task_runs(count) -> None:
     assert not node.machine.has_readers()
 
 
-async def test_batches_that_are_applied_together_are_sent_in_one_buffer() -> None:
+async def test_event_batches_applied_together_are_sent_to_a_replica_in_one_write() -> None:
     twins, replica = Twins(), waiting()
     feed = at_the_end(twins)
     async with sending(twins.steady) as attach:
@@ -525,7 +525,7 @@ async def test_a_failing_dump_does_not_end_other_dumps() -> None:
     assert transactions_in(sound) == missing(feed, sound.request.gtid_set) != []
 
 
-def test_add_next_accepts_only_numbers_that_directly_follow_the_gtid_set() -> None:
+def test_add_if_consecutive_accepts_only_gtids_that_extend_the_last_interval() -> None:
     gtids = GtidSet()
     assert not gtids.add_if_consecutive(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 1, 2)

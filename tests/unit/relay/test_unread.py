@@ -370,7 +370,9 @@ def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskN
 
 
 @pytest.mark.parametrize("packets", [1, 3])
-def test_an_attached_replica_receives_new_events(node: DiskNode, packets: int) -> None:
+def test_caught_up_replica_receives_new_events_whether_or_not_packet_ids_align(
+    node: DiskNode, packets: int
+) -> None:
     """With and without fitting sequence numbers, at the end of the log and after it."""
 
     async def main() -> None:
@@ -402,7 +404,9 @@ def large(node: DiskNode, *, count: int = 4) -> list[BinlogFile]:
     return made
 
 
-def test_a_purge_during_a_send_ends_the_dump_after_the_current_batch(node: DiskNode) -> None:
+def test_purge_during_sendfile_ends_the_dump_with_error_1236_after_the_current_batch(
+    node: DiskNode,
+) -> None:
     """The current batch is sent completely from the removed file, followed by error 1236."""
 
     async def main() -> None:

@@ -428,7 +428,7 @@ async def test_error_ending_a_compressed_dump_has_the_next_sequence_number() -> 
 
 
 @pytest.mark.parametrize("wanted", [ZLIB, ZSTD])
-async def test_a_slow_compressed_client_gets_whole_frames_before_the_error(
+async def test_slow_compressed_client_receives_complete_frames_before_the_dump_ending_error(
     wanted: Capability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
@@ -765,7 +765,7 @@ SAME_REPLICA = (
         (("", 71), (REPLICA, 71), False),
     ],
 )
-async def test_the_same_replica_replaces_its_older_dump(
+async def test_new_dump_with_the_same_server_uuid_or_server_id_ends_the_older_dump(
     older: tuple[str, int], newer: tuple[str, int], replaced: bool
 ) -> None:
     """The same UUID, or without any the same server id: at the dump command, with error 1236."""
@@ -814,7 +814,7 @@ async def test_ok_and_eof_status_flags_reflect_autocommit() -> None:
         ([("binlog.000003", 774)], 1105, "the log was purged during the dump; try again later"),
     ],
 )
-async def test_a_dump_that_is_stuck_in_a_purged_file_is_ended(
+async def test_dump_stalled_in_a_purged_binlog_is_ended_with_an_error(
     listed: list[tuple[str, int]], code: int, message: str
 ) -> None:
     """Where a packet can follow with an error: one at which a replica stops for good only if the
@@ -977,7 +977,7 @@ async def test_replica_semi_sync_request_is_ignored_when_the_relay_does_not_offe
 # The listener ----------------------------------------------------------------------------------
 
 
-async def test_a_slow_client_gets_whole_packets_before_the_error(
+async def test_slow_client_receives_complete_packets_before_the_dump_ending_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
@@ -1116,7 +1116,7 @@ async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point()
     assert [request.end for request in server.dumper.requests] == [END]
 
 
-async def test_a_restored_server_does_not_end_the_dump_of_the_server_it_was_copied_from() -> None:
+async def test_recovery_dump_does_not_disconnect_a_live_replica_with_the_same_server_uuid() -> None:
     """Its uuid may be the same, if its files were copied. Two of its own dumps are one too many."""
     async with serving() as server:
         server.set_users([*USERS, recovering()])
@@ -1140,7 +1140,7 @@ async def test_recovery_user_can_log_in_only_on_its_own_channel() -> None:
                 assert (await client.login(user, PASSWORD))[0] == code
 
 
-async def test_disconnected_replica_is_included_in_one_more_retention_report() -> None:
+async def test_briefly_connected_replica_is_still_reported_once_for_binlog_retention() -> None:
     """Whoever asks every few seconds learns of replicas that stayed for a moment."""
     async with serving() as server:
         async with await replica(server) as client:

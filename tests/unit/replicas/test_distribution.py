@@ -91,7 +91,7 @@ def test_replicas_are_moved_off_a_leaving_node_and_avoid_the_leader() -> None:
     assert plan_replica_moves([replace(each, is_up=False) for each in nodes]) == {}
 
 
-def test_replicas_behind_one_address_move_together() -> None:
+def test_rebalancing_moves_replicas_that_share_an_ip_address_together() -> None:
     """Replicas behind one address get one answer, so a difference alone must not move them."""
     nodes = [node("n1", leads=True), node("n2", "same", "same", "same", "b"), node("n3")]
     assert plan_replica_moves(nodes) == {"b": "n3"}
@@ -101,6 +101,6 @@ def test_replicas_behind_one_address_move_together() -> None:
     }
 
 
-def test_no_replica_is_moved_while_a_member_reports_nothing() -> None:
+def test_replicas_are_not_rebalanced_while_a_member_does_not_report_its_replicas() -> None:
     """It runs an earlier version."""
     assert plan_replica_moves([node("n1", "a", "b", "c"), replace(node("n2"), replicas=None)]) == {}

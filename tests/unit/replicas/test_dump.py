@@ -70,7 +70,9 @@ async def test_dump_from_the_start_sends_binlog_files_byte_for_byte_like_the_sou
     assert replica.progress.last_gtid.endswith(":5")
 
 
-async def test_the_first_rotate_names_the_requested_position() -> None:
+async def test_dump_starts_with_a_fake_rotate_event_naming_the_requested_file_and_position() -> (
+    None
+):
     """Behind position 4 the FORMAT_DESCRIPTION is a copy with created and log_pos 0."""
     node, first, _ = two_files()
     start = first.events[6].start
@@ -195,7 +197,7 @@ async def test_a_gtid_dump_starts_in_the_newest_file_that_can_hold_the_missing_g
     assert b"".join(replica.stored) == second.bytes()
 
 
-async def test_one_heartbeat_covers_a_skipped_range() -> None:
+async def test_gtid_dump_sends_one_heartbeat_in_place_of_consecutive_skipped_transactions() -> None:
     """Before the next event, with the end position of the stretch, without any period asked."""
     node, first, second = two_files()
 
@@ -218,7 +220,7 @@ async def test_one_heartbeat_covers_a_skipped_range() -> None:
     ]
 
 
-async def test_one_heartbeat_covers_skipped_batches() -> None:
+async def test_gtid_dump_sends_one_heartbeat_in_place_of_several_skipped_batches() -> None:
     """Also when none of them was read."""
     node = RelayNode()
     file = binlog(1, range(1, 20))
@@ -234,7 +236,9 @@ async def test_one_heartbeat_covers_skipped_batches() -> None:
     ]
 
 
-async def test_a_heartbeat_covers_a_skipped_range_at_the_end_of_the_log() -> None:
+async def test_gtid_dump_sends_a_heartbeat_after_skipping_the_last_transactions_of_the_log() -> (
+    None
+):
     """A replica that has everything is told where the source is."""
     node, _, second = two_files()
 
@@ -267,7 +271,7 @@ async def test_gtid_dump_also_skips_a_stop_event_after_a_skipped_transaction() -
     ]
 
 
-async def test_whole_batches_are_skipped_without_being_read() -> None:
+async def test_gtid_dump_skips_already_executed_batches_without_reading_them() -> None:
     """The row's set decides; only the file's first and last batch are looked at."""
     node = RelayNode()
     node.hold(binlog(1, range(1, 101)), size=4)
@@ -298,7 +302,7 @@ async def test_gtid_dump_never_skips_anonymous_transactions() -> None:
     assert b"".join(replica.stored).endswith(b"".join(e.data for e in file.events[6:]))
 
 
-async def test_a_replica_ahead_for_a_foreign_uuid_is_served() -> None:
+async def test_replica_with_extra_gtids_from_an_unrelated_server_uuid_is_served() -> None:
     """Only uuids that are or were a source of this log say that a replica is ahead."""
     node, _, second = two_files()
 
@@ -423,7 +427,7 @@ class InterruptedNode(RelayNode):
         return found
 
 
-async def test_events_that_arrive_between_reading_and_waiting_are_sent() -> None:
+async def test_dump_does_not_miss_events_that_arrive_between_reading_and_waiting() -> None:
     """The wait is for what was not visible when the rows were read."""
     node = InterruptedNode()
     file = binlog(1, range(1, 4))
@@ -678,7 +682,7 @@ async def test_a_position_past_a_closed_file_is_refused_without_waiting_to_catch
 
 @pytest.mark.parametrize("position", [False, True])
 @pytest.mark.parametrize("leader_after", [0, 3])
-async def test_a_replica_ahead_of_a_lagging_node_waits_for_it(
+async def test_replica_ahead_of_a_lagging_node_waits_until_the_node_catches_up(
     position: bool, leader_after: int, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Without an event before; it may take until there is a leader again."""
@@ -797,7 +801,7 @@ def with_gap() -> tuple[RelayNode, BinlogFile]:
     return node, file
 
 
-async def test_a_heartbeat_marks_the_end_of_a_gap() -> None:
+async def test_dump_sends_a_heartbeat_with_the_position_after_a_gap_in_the_binlog() -> None:
     """One heartbeat, as behind a stretch that a source skips."""
     node, file = with_gap()
 
@@ -847,7 +851,9 @@ def with_gaps() -> tuple[RelayNode, BinlogFile]:
 
 
 @pytest.mark.parametrize("at", [0, 2, 10, 14, 18, 26, 28, 34])
-async def test_a_replica_that_sums_event_lengths_has_the_right_position_after_gaps(at: int) -> None:
+async def test_replica_that_sums_event_lengths_keeps_the_right_binlog_position_across_gaps(
+    at: int,
+) -> None:
     """Behind every gap, wherever it began; the description there says nothing of a restart."""
     node, file = with_gaps()
     position = file.events[at].start
@@ -1021,7 +1027,9 @@ async def test_dump_ends_instead_of_skipping_ahead_when_its_binlog_is_purged(kep
 
 
 @pytest.mark.parametrize("kept", [2, 3])
-async def test_a_dump_after_a_rotate_needs_only_the_next_file(kept: int) -> None:
+async def test_dump_continues_after_a_rotate_even_if_the_finished_binlog_is_purged(
+    kept: int,
+) -> None:
     """The file that it has finished may be purged before it enters the next one."""
     node = RelayNode()
     first, second = binlog(1, range(1, 4)), binlog(2, range(4, 6), "a:1-3")
@@ -1057,7 +1065,9 @@ async def test_a_dump_after_a_rotate_needs_only_the_next_file(kept: int) -> None
 
 
 @pytest.mark.parametrize("size", [(16 << 20) - 4 - 1 - 23, 0xFFFFFF - 1 - 23, 20 << 20])
-async def test_events_of_16_mib_go_out_in_the_packets_they_came_in(size: int) -> None:
+async def test_16_mib_events_are_sent_with_the_same_packet_boundaries_as_received(
+    size: int,
+) -> None:
     """Sequence numbers are ours, everything else is as stored; over several entries."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
@@ -1130,7 +1140,7 @@ async def test_dump_sends_a_large_batch_in_bounded_slices() -> None:
     assert sorted(replica.sizes)[-2] <= 576 << 10
 
 
-async def test_a_large_packet_is_not_cut_by_cancellation() -> None:
+async def test_cancelling_a_dump_does_not_truncate_a_large_packet() -> None:
     """Header and payload are two sends, and nothing comes between them."""
     node = RelayNode()
     file = binlog(1, range(1, 2))

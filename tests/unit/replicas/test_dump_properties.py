@@ -193,7 +193,7 @@ def test_a_restarted_node_serves_the_same(
 
 
 @pytest.mark.parametrize("recent", [1, 3])
-def test_dump_output_is_the_same_for_batch_rows_from_cache_and_database(
+def test_dump_output_is_the_same_whether_the_index_is_read_from_cache_or_database(
     recent: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether a row comes from memory or from the database makes no difference."""

@@ -111,7 +111,7 @@ async def test_a_replica_ahead_of_the_relay_gets_heartbeats_until_the_relay_catc
         ("position", SourceReport(), 1105),
     ],
 )
-async def test_a_replica_ahead_is_refused_only_on_proof_that_the_source_lacks_its_data(
+async def test_replica_ahead_of_the_relay_is_refused_only_if_the_source_lacks_its_gtids_too(
     kind: str, told: SourceReport, code: int | None, autojump_clock: object
 ) -> None:
     """The source's set; or a receiver that has got past the moment when the replica came."""
@@ -130,7 +130,7 @@ async def test_non_blocking_client_ahead_of_the_relay_gets_error_1105_instead_of
         assert code_of(replica) == 1105
 
 
-async def test_a_replica_may_wait_at_a_position_that_the_log_has_not_stored_yet(
+async def test_replica_can_wait_at_a_source_position_that_the_relay_has_not_yet_recorded(
     autojump_clock: object,
 ) -> None:
     """The source has left out its last transaction, and a member is too old to store that."""
@@ -142,7 +142,7 @@ async def test_a_replica_may_wait_at_a_position_that_the_log_has_not_stored_yet(
         assert set(replica.kinds) == {f"rotate* {place}", "15", f"beat1 {place}"}
 
 
-async def test_a_source_report_older_than_the_dump_does_not_refuse_a_replica(
+async def test_stale_source_gtid_set_does_not_cause_a_newly_connected_replica_to_be_refused(
     autojump_clock: object,
 ) -> None:
     """The source may have written the replica's transactions since."""
@@ -173,7 +173,7 @@ async def test_a_failover_to_a_source_without_the_replicas_gtids_ends_the_wait(
 
 @pytest.mark.parametrize("is_clock_known", [True, False])
 @pytest.mark.parametrize(("age", "code"), [(5, None), (-5, 1236)])
-async def test_a_gtid_written_after_the_replica_connected_is_not_taken_as_the_replicas(
+async def test_waiting_replica_is_refused_if_the_source_reuses_its_gtid_after_it_connected(
     age: int, code: int | None, is_clock_known: bool, autojump_clock: object
 ) -> None:
     """The source crashes, and may lose the transaction and use its GTID again."""
@@ -196,7 +196,7 @@ async def test_a_gtid_written_after_the_replica_connected_is_not_taken_as_the_re
 @pytest.mark.parametrize(
     ("epoch", "created", "code"), [(1, NOW, None), (2, NOW, 1236), (1, NOW + 5, 1236)]
 )
-async def test_a_waiting_replica_is_refused_if_the_awaited_file_name_is_another_file(
+async def test_waiting_replica_is_refused_if_its_binlog_name_is_reused_for_a_different_file(
     epoch: int, created: int, code: int | None, autojump_clock: object
 ) -> None:
     """That of the next source, or of a source that was put back."""

@@ -130,7 +130,7 @@ async def test_dump_limited_to_a_recovery_end_point_matches_a_source_ending_ther
         assert replica.finished == expected.finished == (last == 7 and bool(until))
 
 
-async def test_batch_row_at_a_recovery_end_point_excludes_later_gtid_domains() -> None:
+async def test_recovery_view_of_the_log_hides_gtid_domains_that_start_after_the_target() -> None:
     """The row with the end says what it has up to there, and so names no later domain."""
     file = MariaDBFile().begin().insert(1).insert(2)
     end = LogEnd(ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2"))
@@ -159,7 +159,7 @@ async def test_a_dump_stops_at_the_replicas_until_position(had: int, until: int)
 
 
 @pytest.mark.parametrize("more", [0, 1])
-async def test_the_last_transaction_before_until_is_sent_whole(more: int) -> None:
+async def test_dump_with_an_until_position_sends_the_last_transaction_completely(more: int) -> None:
     """Over however many entries the last transaction goes, and whether anything follows it."""
     file = MariaDBFile().begin().insert(1)
     file.group(0, 1, 2, [(TABLE_MAP[0], b"t" * 30), *[(ROWS[0], b"r" * 400)] * 5, XID])
@@ -173,7 +173,7 @@ async def test_the_last_transaction_before_until_is_sent_whole(more: int) -> Non
     assert replica.stored[-1][4] == EventType.GTID_LIST
 
 
-async def test_a_gtid_missing_from_the_log_is_accepted_unless_the_replica_is_strict() -> None:
+async def test_gtid_absent_from_the_binlog_is_accepted_unless_gtid_strict_mode_is_on() -> None:
     """Numbers before and behind it are there."""
     file = MariaDBFile().begin().insert(1).insert(5).insert(6)
     node = holding(file)
@@ -365,7 +365,7 @@ async def test_replicas_need_no_position_in_a_domain_that_the_source_deleted(lis
     assert (await sent_numbers(node, at("0-1-7,7-1-3")))[0] == list(range(8, 15))
 
 
-async def test_a_dump_starts_in_the_newest_file_that_fits_the_position() -> None:
+async def test_mariadb_gtid_dump_starts_in_the_newest_binlog_containing_the_position() -> None:
     """As for MySQL's replicas; file and position of a replica that comes back do not count."""
     first = some_of_everything().rotate("mdb-bin.000002")
     second = some_of_everything("mdb-bin.000002", first=8, gtids=GtidSet.parse("0-1-7"))
@@ -460,7 +460,7 @@ async def test_mariadb_gtid_events_are_replaced_with_begin_for_mysql_clients() -
     assert len(replica.stored) == len(file.events)
 
 
-def test_a_batch_is_sent_from_the_file_only_if_the_client_supports_all_its_events() -> None:
+def test_sendfile_is_used_only_if_the_replica_supports_every_event_type_in_the_batch() -> None:
     """Else it is looked at, whatever its size."""
     file = MariaDBFile().begin()
     for number in range(1, 1500):

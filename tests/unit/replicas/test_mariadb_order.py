@@ -149,7 +149,7 @@ def test_nothing_is_left_out_with_what_was_given_up(
 
 
 @pytest.mark.parametrize(("after", "is_served"), [([], True), ([(0, 2, 11)], False)])
-async def test_a_dump_starts_after_a_purge_only_if_the_purged_gtids_were_given_up(
+async def test_dump_after_a_purge_is_served_only_if_the_purged_gtids_were_discarded(
     after: list[Gtid], *, is_served: bool
 ) -> None:
     node = holding(*files_of((0, 1, 10), (0, 1, 11), *after, ROTATE, (0, 2, 12), ROTATE))
@@ -175,7 +175,7 @@ async def test_a_log_restored_from_the_archive_keeps_the_gtid_order_at_its_start
         restored.close()
 
 
-async def test_an_archived_file_is_kept_for_a_backup_even_if_its_gtid_number_is_higher() -> None:
+async def test_archive_retention_keeps_binlogs_a_backup_needs_despite_out_of_order_gtids() -> None:
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS, (0, 1, 5), ROTATE)))
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
@@ -201,7 +201,7 @@ async def test_a_recovery_cannot_end_at_a_gtid_below_an_earlier_sequence_number(
         plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
 
 
-def test_only_falling_sequence_numbers_require_the_newer_command_version() -> None:
+def test_only_out_of_order_mariadb_gtids_require_the_newer_raft_command_version() -> None:
     """A log whose numbers rise is stored as ever, also with several servers."""
     rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
     for node, is_new in ((rising, False), (fallen, True)):
@@ -226,7 +226,7 @@ async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_
     assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
 
 
-async def test_an_accepted_gap_may_end_below_the_highest_number() -> None:
+async def test_accepted_gap_can_end_below_the_highest_mariadb_sequence_number() -> None:
     node = holding(*files_of((0, 1, 1), (0, 2, 9)))
     node.command(
         Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True))

@@ -115,7 +115,7 @@ async def test_members_exchange_their_lists_of_attached_replicas(
             assert second.replicas(1, 3) is None
 
 
-async def test_replica_list_report_is_corrected_after_an_unanswered_call(
+async def test_replica_list_is_resent_to_a_peer_after_a_call_whose_reply_was_lost(
     autojump_clock: trio.abc.Clock,
 ) -> None:
     """It has arrived, and the replica leaves again: all is as in the last report with a reply."""
@@ -170,7 +170,9 @@ async def test_closing_listener_announces_draining_and_waits_for_replicas_to_mov
             assert trio.current_time() == began
 
 
-async def test_a_member_is_drained_before_it_is_removed(autojump_clock: trio.abc.Clock) -> None:
+async def test_member_removal_first_moves_its_replicas_to_other_nodes(
+    autojump_clock: trio.abc.Clock,
+) -> None:
     """All its listeners send their replicas away. If it is not removed after all, it takes replicas
     again; one that is dead is not waited for.
     """

@@ -44,7 +44,7 @@ async def attempt(
 
 @pytest.mark.parametrize("plugin", [MYSQL_NATIVE_PASSWORD, CACHING_SHA2_PASSWORD])
 @pytest.mark.parametrize("user", ["repl", "nobody"])
-async def test_repeated_logins_of_a_tool_delay_no_other_client(
+async def test_repeated_failed_logins_of_one_tool_do_not_delay_other_clients(
     autojump_clock, user: str, plugin: str
 ) -> None:
     """The answers are the same whether or not the user exists."""
@@ -87,7 +87,7 @@ async def test_mysqld_client_can_retry_with_the_right_password_after_the_login_d
         assert await attempt(server, PASSWORD, program="mysqld") == (OK, 4)
 
 
-async def test_a_tool_that_is_started_again_with_the_right_password_logs_in(autojump_clock) -> None:
+async def test_restarted_tool_with_the_right_password_logs_in_without_delay(autojump_clock) -> None:
     async with serving() as server:
         await attempt(server, "wrong")
         assert await attempt(server, PASSWORD, pid=8) == (OK, 0)

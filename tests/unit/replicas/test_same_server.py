@@ -94,7 +94,7 @@ async def test_a_replica_is_refused_when_a_new_source_has_the_same_server_id() -
     assert "33" not in replica.kinds[-2:], "no GTID event of it was sent"
 
 
-async def test_a_promoted_replica_may_stay_attached() -> None:
+async def test_replica_promoted_to_source_is_not_disconnected_from_the_relay() -> None:
     """It skips what it wrote itself."""
     node, _ = held()
     request = by_gtid("a:1-3", **a_server(server_id=12, replica_uuid=B), non_blocking=False)
@@ -106,7 +106,7 @@ async def test_a_promoted_replica_may_stay_attached() -> None:
 
 
 @pytest.mark.parametrize(("has", "is_served"), [("a:1-3", True), ("a:1-2", False)])
-async def test_a_former_source_gets_its_lost_transactions_only_with_another_server_id(
+async def test_old_source_needs_a_new_server_id_to_fetch_its_own_lost_transactions(
     has: str, *, is_served: bool
 ) -> None:
     """It would skip its own transactions, although it no longer has them."""

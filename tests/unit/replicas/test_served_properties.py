@@ -93,7 +93,9 @@ async def test_gtids_in_the_newest_file_update_gtid_mode_before_the_source_is_qu
     assert properties.gtid_mode == "ON_PERMISSIVE"
 
 
-async def test_recovery_view_reports_the_same_end_for_files_gtid_sets_and_events() -> None:
+async def test_recovery_user_sees_binlog_list_gtid_sets_and_events_end_at_the_recovery_target() -> (
+    None
+):
     """Files, sets and events, by every way to ask; the rest is as the server is now."""
     node = RelayNode()
     first, second, third = (binlog(n, range(3 * n - 2, 3 * n + 1)) for n in (1, 2, 3))
@@ -121,7 +123,7 @@ async def test_recovery_view_reports_the_same_end_for_files_gtid_sets_and_events
     assert properties.gtid_purged() == properties.gtid_executed()
 
 
-def test_tools_and_the_source_are_given_the_same_relay_address() -> None:
+def test_relay_reports_the_same_address_to_client_tools_and_to_the_source() -> None:
     """Otherwise they would draw two servers."""
     properties = properties_of(RelayNode())
     properties._listening = lambda: Address(host="0.0.0.0", port=3390)

@@ -349,7 +349,7 @@ async def test_shared_sender_skips_transactions_already_in_a_replicas_gtid_set()
         has.check()
 
 
-async def test_the_event_that_ends_a_file_after_a_skipped_transaction_is_skipped_too() -> None:
+async def test_shared_sender_skips_a_binlogs_closing_event_after_a_skipped_transaction() -> None:
     """As in a dump that is served alone, and in MySQL's."""
     feed = one_transaction()
     alone, together = Replica(waiting("a:1,b:3")), Together(waiting("a:1,b:3"))

@@ -125,7 +125,7 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     assert not nodes()["n2"].accepts_new_replicas
 
 
-async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
+async def test_replicas_are_redirected_from_an_unhealthy_node_only_to_a_healthy_node(
     autojump_clock: trio.abc.Clock,
 ) -> None:
     """And they do not come back at once."""

@@ -27,7 +27,9 @@ def words(sql: bytes) -> bytes:
         ),
     ],
 )
-def test_matching_statements_for_the_source_are_rewritten(sql: bytes, wanted: bytes) -> None:
+def test_forwarded_statements_that_match_a_rewrite_rule_are_rewritten(
+    sql: bytes, wanted: bytes
+) -> None:
     assert words(sql) == wanted
 
 
@@ -42,5 +44,5 @@ def test_matching_statements_for_the_source_are_rewritten(sql: bytes, wanted: by
         b"SELECT * FROM shop.user_privileges",
     ],
 )
-def test_other_statements_for_the_source_are_not_rewritten(sql: bytes) -> None:
+def test_forwarded_statements_that_match_no_rewrite_rule_are_unchanged(sql: bytes) -> None:
     assert words(sql) == sql

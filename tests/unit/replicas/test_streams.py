@@ -52,7 +52,9 @@ async def test_send_to_a_non_reading_client_times_out_and_marks_the_sink_broken(
     assert sink.is_broken
 
 
-async def test_both_parts_of_a_packet_share_one_shutdown_deadline(autojump_clock) -> None:
+async def test_packet_header_and_body_share_one_send_deadline_during_shutdown(
+    autojump_clock,
+) -> None:
     """Together, both parts of a packet get no more time than the limit."""
     ours, theirs = trio.testing.lockstep_stream_pair()
     sink = SendingSink(ours)

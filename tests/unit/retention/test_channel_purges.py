@@ -86,7 +86,7 @@ class SharedLog(Rig):
         return min(self.row.first_index, self.node.state.files[0].first_index)
 
 
-async def test_an_idle_channel_does_not_block_purging_the_log(autojump_clock) -> None:
+async def test_idle_channel_does_not_block_purging_the_shared_raft_log(autojump_clock) -> None:
     """Its file is cut, and what it has executed and where it goes on is as before."""
     rig = SharedLog(goes_on=False)
     executed = rig.named.relay.state.executed.copy()
@@ -105,7 +105,9 @@ async def test_an_idle_channel_does_not_block_purging_the_log(autojump_clock) ->
     assert state.resume_point().by_position
 
 
-async def test_a_slow_channel_does_not_block_purging_the_log(autojump_clock) -> None:
+async def test_low_traffic_channel_does_not_block_purging_the_shared_raft_log(
+    autojump_clock,
+) -> None:
     """It holds little of what may stay; a batch that comes later is held."""
     rig = SharedLog(goes_on=True)
     rig.reserve_for(60)
@@ -249,7 +251,7 @@ async def test_an_unfinished_transaction_does_not_block_purging_the_log(
     assert [row.index for row in await rig.named.relay.read_rows(0, 9)] == [index]
 
 
-async def test_purging_files_after_an_open_file_that_fills_the_reserve_frees_no_space(
+async def test_purge_cannot_free_log_space_behind_another_channels_oversized_active_binlog(
     autojump_clock,
 ) -> None:
     """Where the log begins with an open file that is not to be cut, the reserve is exceeded, if it

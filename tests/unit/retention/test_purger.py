@@ -91,7 +91,9 @@ async def test_purge_honours_the_smaller_disk_reserve_of_a_catching_up_member(
         await rig.until(lambda: rig.files == rig.all[1:])
 
 
-async def test_purging_respects_the_member_with_the_least_space(autojump_clock) -> None:
+async def test_purge_frees_enough_space_for_the_member_with_the_least_free_disk(
+    autojump_clock,
+) -> None:
     """By what it says of its own disk, and where it does not answer by the reserve it announced."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND, first_needed=rig.index_of(2))
@@ -168,7 +170,9 @@ async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autoj
         assert rig.files == rig.all[2:]
 
 
-async def test_forgetting_a_promoted_replica_hides_no_later_refusal(autojump_clock) -> None:
+async def test_promoted_replica_is_dropped_from_retention_as_of_when_it_was_last_seen(
+    autojump_clock,
+) -> None:
     rig = Rig(others=(SECOND,))
     source = rig.node.state.source.source_uuid
     rig.members.says(SECOND, replicas=[[source, rig.index_of(2), 60.0]])
@@ -215,7 +219,9 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
     assert rig.files == rig.all
 
 
-async def test_a_recovery_protects_the_files_up_to_its_end_from_purging(autojump_clock) -> None:
+async def test_active_recovery_protects_binlogs_up_to_its_target_from_age_and_manual_purges(
+    autojump_clock,
+) -> None:
     """By age and by hand, until it is gone; but room is made all the same."""
     rig = Rig(policy=Policy(keep_seconds=60))
     rig.now = LATER
@@ -302,7 +308,9 @@ async def test_a_manual_purge_by_file_or_time_keeps_files_that_are_being_read(
     assert rig.files == rig.all[3:]
 
 
-async def test_every_member_is_asked_for_its_attached_replicas(autojump_clock) -> None:
+async def test_attached_replicas_of_a_channel_are_collected_from_every_member(
+    autojump_clock,
+) -> None:
     """Who left a moment ago is not attached, although the files that they need are kept."""
     rig = Rig(others=(2,))
     index = rig.index_of(1)
@@ -317,7 +325,7 @@ async def test_every_member_is_asked_for_its_attached_replicas(autojump_clock) -
     assert await rig.purger.replicas.fetch_attached_replicas(0) == []
 
 
-async def test_a_slow_member_is_waited_for_before_a_channel_is_removed(autojump_clock) -> None:
+async def test_listing_attached_replicas_waits_for_a_slow_members_reply(autojump_clock) -> None:
     rig = Rig(others=(2,))
     rig.members.says(2, replicas=[["there", rig.index_of(1), 0.0]])
     rig.members.answer_seconds = 3
@@ -346,7 +354,7 @@ async def test_replicas_whose_dump_was_refused_stay_in_the_replica_list() -> Non
     assert len(rig.purger.seen()) == 2
 
 
-async def test_a_source_refused_as_a_replica_is_listed_only_after_it_is_replaced() -> None:
+async def test_refused_old_source_is_listed_as_a_replica_only_after_the_failover() -> None:
     """In a switchover the old source may be attached before the relay has left it."""
     rig = Rig()
     old = rig.node.state.source.source_uuid
@@ -360,7 +368,9 @@ async def test_a_source_refused_as_a_replica_is_listed_only_after_it_is_replaced
     ]
 
 
-async def test_a_follower_tells_the_others_once_that_a_replica_has_left(autojump_clock) -> None:
+async def test_follower_notifies_other_members_once_when_a_replica_disconnects(
+    autojump_clock,
+) -> None:
     """Without this, a replica that was attached only briefly is unknown to them for seconds."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)

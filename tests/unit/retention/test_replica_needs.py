@@ -22,7 +22,7 @@ def indexes(table: ReplicaNeeds) -> dict[str, int]:
     return {need.replica: need.index for need in table.all()}
 
 
-def test_the_most_recent_report_of_a_replica_wins() -> None:
+def test_merging_replica_positions_keeps_the_most_recently_seen_position() -> None:
     """It does not matter which node it is from, nor in which order they arrive."""
     clock = Clock()
     here = ReplicaNeeds(clock)
@@ -35,7 +35,7 @@ def test_the_most_recent_report_of_a_replica_wins() -> None:
     assert here.all()[0].seen_seconds_ago == 3
 
 
-def test_entries_from_other_nodes_keep_their_age() -> None:
+def test_replica_positions_exchanged_between_nodes_keep_their_last_seen_age() -> None:
     """A table that comes back from another node adds nothing, and its entries keep aging."""
     clock = Clock()
     here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
@@ -51,7 +51,7 @@ def test_entries_from_other_nodes_keep_their_age() -> None:
     )
 
 
-def test_a_replica_that_an_operator_forgets_is_forgotten_on_all_nodes() -> None:
+def test_replica_forget_removes_the_replica_from_retention_tracking_on_all_nodes() -> None:
     """Until it comes back. The other node still had it."""
     clock = Clock()
     here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
@@ -70,7 +70,7 @@ def test_a_replica_that_an_operator_forgets_is_forgotten_on_all_nodes() -> None:
     assert indexes(here) == {"a": 20}
 
 
-def test_a_refusal_is_known_everywhere_until_the_replica_is_back() -> None:
+def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     clock = Clock()
     here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
     there.see("a", 10)
@@ -128,7 +128,7 @@ def test_a_full_replica_table_still_keeps_the_replica_that_is_furthest_behind() 
 
 
 @pytest.mark.parametrize("told", [None, 3, {"a": 1}, "abc"])
-def test_invalid_replica_entries_are_refused(told: object) -> None:
+def test_malformed_replica_position_table_from_a_peer_raises_value_error(told: object) -> None:
     """There is one error for all of it."""
     with pytest.raises(ValueError, match="not a table of replicas"):
         decode_needs(told)

@@ -82,7 +82,7 @@ class Log:
 
 @pytest.mark.parametrize("caught_up", [False, True])
 @pytest.mark.parametrize(("exact", "took"), [(True, None), (False, 0), (False, None)])
-async def test_an_end_time_among_ordered_commits_causes_no_warning(
+async def test_recovery_target_time_gives_no_warning_when_commit_times_are_in_order(
     exact: bool, took: int | None, caught_up: bool
 ) -> None:
     log = Log()
@@ -91,7 +91,7 @@ async def test_an_end_time_among_ordered_commits_causes_no_warning(
     assert await log.end(13.5) == (2, [])
 
 
-async def test_end_time_on_a_lagging_source_uses_its_own_commit_times_and_warns() -> None:
+async def test_recovery_target_time_uses_immediate_commit_times_and_warns_of_source_lag() -> None:
     """The doubt names both sides, and the end that the first server had at that time."""
     log = Log()
     for here, there in ((10.1, 10), (60, 20), (61, 25), (62, 40)):
@@ -143,7 +143,7 @@ async def test_end_time_excludes_its_own_second_when_timestamps_lack_fractions()
 @pytest.mark.parametrize(
     ("took", "received", "caught_up"), [(-9980, None, False), (None, 20, False), (None, 20, True)]
 )
-async def test_a_timestamp_in_the_future_does_not_end_the_search(
+async def test_event_with_a_future_timestamp_does_not_end_a_search_by_time(
     took: int | None, received: int | None, caught_up: bool
 ) -> None:
     log = Log()

@@ -143,7 +143,9 @@ async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> 
         await find_recovery_end(node.relay, until=START - 100)
 
 
-async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
+async def test_recovery_by_time_uses_statement_timestamps_if_the_source_lacks_commit_times() -> (
+    None
+):
     """Its transactions are dated by their statements. A later one ends the search, even if one that
     began earlier comes behind it."""
     node = RelayNode()
@@ -202,7 +204,7 @@ async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
         (26, 25, 25),
     ],
 )
-async def test_an_end_time_is_certain_once_no_earlier_transaction_can_still_arrive(
+async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_still_arrive(
     until: int, quiet: int | None, received_until: int | None
 ) -> None:
     """With transactions in the seconds 10 and 20. Otherwise it says up to when it would be."""

@@ -90,7 +90,9 @@ async def test_search_follows_a_table_through_renames(
 
 
 @pytest.mark.parametrize(("renamed", "warns"), [("orders", True), ("visits", False)])
-async def test_a_damaged_later_file_does_not_fail_a_search(renamed: str, warns: bool) -> None:
+async def test_search_succeeds_despite_corruption_in_a_later_binlog_that_it_does_not_need(
+    renamed: str, warns: bool
+) -> None:
     """It is read only if its notes allow for a rename of the table."""
     node, files = RelayNode(), [new_file(number + 1, number) for number in range(3)]
     change(files[0], 1, [("delete", "shop.orders", 1)])

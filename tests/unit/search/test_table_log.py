@@ -57,7 +57,7 @@ def test_whole_transactions_from_the_position_on(
     )
 
 
-def test_table_filtered_log_keeps_statements_that_name_other_tables() -> None:
+def test_table_filtered_read_keeps_statements_on_other_names_since_they_may_be_views() -> None:
     node, file = RelayNode(), new_file(1, 0)
     position = file.events[-1].end
     run(file, 1, "DELETE FROM a_view")

@@ -70,7 +70,9 @@ def test_different_spellings_of_a_time_parse_to_the_same_instant(text: str) -> N
         ("2026-10-25 02:30+01:00", "2026-10-25T01:30:00"),
     ],
 )
-def test_other_time_formats_are_parsed(text: str, found: str) -> None:
+def test_alternative_time_formats_are_parsed_to_the_expected_timestamp(
+    text: str, found: str
+) -> None:
     assert moment(text) == found
 
 

@@ -61,7 +61,9 @@ def identities(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[Identity
     return seen[0], seen[1]
 
 
-def test_both_members_see_the_peers_id_cluster_and_role(tmp_path: Path) -> None:
+def test_tls_handshake_gives_both_peers_the_others_member_id_cluster_id_and_role(
+    tmp_path: Path,
+) -> None:
     """Both ends see the other's id, cluster and role."""
     seen = identities(context(tmp_path, OURS, server=False), context(tmp_path, OURS, server=True))
     assert [each.member_id for each in seen] == [0xA, 0xB]
@@ -75,7 +77,7 @@ def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Pa
         identities(stranger, context(tmp_path, OURS, server=True))
 
 
-def test_future_ca_generations_are_trusted_and_past_generations_are_not(tmp_path: Path) -> None:
+def test_tls_trusts_later_ca_generations_but_not_earlier_generations(tmp_path: Path) -> None:
     """So a change needs no moment at which all members do the same."""
     ahead = context(
         tmp_path, OURS, server=False, generation=1 + TRUSTED_FUTURE_GENERATIONS, trusts_from=1
@@ -93,7 +95,7 @@ def test_expired_member_certificate_fails_the_tls_handshake(tmp_path: Path) -> N
         identities(old, context(tmp_path, OURS, server=True))
 
 
-def test_every_member_derives_the_same_ca() -> None:
+def test_ca_certificate_is_derived_deterministically_from_cluster_key_and_generation() -> None:
     """Its fingerprint stands for all of them, and differs by key and by generation."""
     prints = {
         Authority.of(secret, generation).fingerprint

@@ -59,7 +59,7 @@ def admin_api() -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("authority", STEPS)
-def test_clients_that_trust_an_earlier_ca_can_still_connect(authority: Authority) -> None:
+def test_clients_that_trust_a_pre_rotation_ca_can_still_connect(authority: Authority) -> None:
     """Whichever authority they have in a file, even where every extension is looked at."""
     client = ssl.create_default_context(cadata=authority.certificate())
     client.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -84,7 +84,7 @@ def test_client_certificate_from_the_previous_ca_is_accepted_after_rotation(tmp_
     assert found == [False, False, True, True]
 
 
-def test_the_fingerprint_of_an_earlier_ca_matches_only_its_successors() -> None:
+def test_pinned_ca_fingerprint_also_accepts_the_cas_that_replaced_it_by_rotation() -> None:
     """It stands for what has followed it, and only for that."""
     present = x509.load_pem_x509_certificate(NOW.trust.authority.certificate().encode())
     for authority in STEPS:

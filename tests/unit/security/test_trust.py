@@ -27,7 +27,9 @@ def shown_by(secret: ClusterSecret, generation: int) -> bytes:
 
 
 @pytest.mark.parametrize("generation", [3, 3 + TRUSTED_FUTURE_GENERATIONS, 50])
-def test_returning_member_adopts_the_ca_generation_or_key_shown_by_peers(generation: int) -> None:
+def test_member_that_missed_a_rotation_adopts_the_newer_ca_from_a_peers_certificate(
+    generation: int,
+) -> None:
     """By what they show, within a generation or to the next key."""
     trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
     assert trust.updated_from_certificate(shown_by(PRESENT, generation)) == Trust(
@@ -52,7 +54,7 @@ def test_trust_bundle_excludes_earlier_ca_generations() -> None:
         assert (issuer.rfc4514_string() in names) == is_accepted
 
 
-def test_the_former_key_is_accepted_until_every_member_has_the_next_key() -> None:
+def test_old_cluster_key_is_accepted_until_every_member_has_the_new_key() -> None:
     """Whatever this member has already: one that is away has only the former."""
     both = PRESENT.with_successor(NEXT)
     during = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
@@ -67,7 +69,7 @@ def test_the_former_key_is_accepted_until_every_member_has_the_next_key() -> Non
     assert Trust.of(PRESENT, None) == Trust(secret=PRESENT)
 
 
-def test_trust_seen_from_peers_takes_precedence_until_the_log_catches_up() -> None:
+def test_newer_ca_learned_from_peers_is_kept_while_the_raft_log_is_replayed() -> None:
     """A member that catches up applies each change by itself."""
     seen = Trust(secret=PRESENT, generation=6, next_secret=NEXT)
     for generation, precedes in ((1, True), (5, True), (6, False), (7, False)):

@@ -109,7 +109,9 @@ async def test_an_invalid_source_host_name_is_reported_as_an_error() -> None:
 
 
 @pytest.mark.parametrize("plugin", ["mysql_clear_password", "dialog"])
-async def test_the_password_is_not_sent_in_clear_text(plugin: str) -> None:
+async def test_source_connection_refuses_a_request_for_the_password_in_clear_text(
+    plugin: str,
+) -> None:
     """Whoever answers at the source's address may ask for it."""
     asker = PasswordAsker(plugin)
     with trio.fail_after(20):
@@ -155,7 +157,7 @@ def test_verify_ca_tls_permits_plaintext_password_auth_to_an_untrusted_server(
     check_password_may_be_sent(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
 
 
-async def test_nothing_is_sent_after_a_partly_sent_packet() -> None:
+async def test_source_connection_sends_nothing_more_after_a_partially_sent_packet() -> None:
     """The source would read the next acknowledgement as the rest of it, with a wrong position."""
     ours, theirs = socket.socketpair()
     with ours, theirs:

@@ -12,7 +12,7 @@ from tests.support.password_asker import PasswordAsker
 
 
 @pytest.mark.parametrize("plugin", ["mysql_clear_password", "dialog"])
-async def test_the_password_is_not_sent_in_clear_text(plugin: str) -> None:
+async def test_admin_login_refuses_a_request_for_the_password_in_clear_text(plugin: str) -> None:
     """It is often that of a restored server's root."""
     asker = PasswordAsker(plugin)
     with trio.fail_after(20):

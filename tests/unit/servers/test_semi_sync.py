@@ -66,7 +66,7 @@ def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
         ("wait_no_replica", "OFF", True, None),
     ],
 )
-def test_a_weak_semi_sync_setting_is_reported_but_is_not_a_violation(
+def test_weak_semi_sync_setting_causes_a_warning_but_does_not_mark_commits_unsafe(
     name: str, value: str, is_in_group: bool, remedy: str | None
 ) -> None:
     variable = f"rpl_semi_sync_source_{name}"

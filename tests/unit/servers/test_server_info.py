@@ -107,7 +107,7 @@ def test_position_past_4_gib_is_requested_with_com_binlog_dump_gtid():
     )
 
 
-def test_a_source_before_5_7_reads_a_huge_file_again_from_its_beginning():
+def test_mysql_5_6_dump_restarts_at_the_file_start_if_the_position_is_past_4_gib():
     """It cannot begin past 4 GiB in either form; others, and nearer positions, stay as they are."""
     far = point(dump_position=1 << 32)
 
@@ -125,7 +125,7 @@ def test_a_source_before_5_7_reads_a_huge_file_again_from_its_beginning():
     assert clamp_resume_point_to_4gib(first, "5.6.24-log") is first
 
 
-def test_an_unknown_file_is_requested_by_gtid_set():
+def test_dump_request_by_gtid_set_has_an_empty_file_name_and_the_full_gtid_set():
     """The same point by GTID set names no file and the whole set."""
     command, body = build_dump_command(by_gtid(point()), server_id=71)
 
@@ -134,7 +134,7 @@ def test_an_unknown_file_is_requested_by_gtid_set():
     assert body.endswith(gtids(f"{UUID}:1-15").encode())
 
 
-def test_after_an_accepted_gap_a_new_epoch_begins_at_the_same_source():
+def test_accepting_a_gtid_gap_increments_the_source_epoch_for_the_same_server():
     """So that it is asked by set, and nothing joins the file before the gap."""
     state = RelayState()
     known = ReceiverSession(epoch=1, source_uuid=UUID)
@@ -300,7 +300,7 @@ class Files:
         return self.is_empty
 
 
-async def test_without_gtids_an_empty_relay_starts_at_the_oldest_current_or_named_file():
+async def test_start_from_selects_the_oldest_current_or_named_binlog_in_position_mode():
     """At the oldest file, at the one that is written now, or at one that is named."""
 
     def by_position(**settings):
@@ -312,7 +312,7 @@ async def test_without_gtids_an_empty_relay_starts_at_the_oldest_current_or_name
     assert await by_position(start_from="bin.000004") == "bin.000004"
 
 
-async def test_with_gtids_an_empty_relay_starts_by_set_unless_that_skips_the_first_file():
+async def test_empty_relay_starts_by_gtid_set_unless_that_would_skip_the_first_binlog():
     """By set; at the oldest file only if a dump by set would leave that out."""
     new = Files(begins_empty=True)
     assert await choose_start_binlog_file(config(), Files()) is None
@@ -473,7 +473,7 @@ def test_gtid_owned_is_parsed_without_its_thread_ids(text, expected):
     assert parse_gtid_owned(text) == gtids(expected)
 
 
-def test_an_empty_relay_begins_at_the_configured_start():
+def test_start_from_earliest_now_or_a_gtid_set_selects_the_initial_gtid_set():
     """earliest: behind what is purged; now: behind everything; or behind a set."""
     assert start_set(config(), source_info()) == gtids(f"{UUID}:1-2")
     assert start_set(config(start_from="earliest"), source_info()) == gtids(f"{UUID}:1-2")

@@ -34,7 +34,9 @@ class Server:
 
 
 @pytest.mark.parametrize("error", [SourceLoginError("denied"), SourceRefusedError("locked")])
-async def test_refused_login_is_retried_only_after_a_successful_login_check(error, autojump_clock):
+async def test_monitor_retries_a_refused_source_login_only_after_another_login_succeeds(
+    error, autojump_clock
+):
     server = Server(error)
     assert not await server.connects_within(300)
     assert (server.logins, server.monitor.login.refusal) == (1, error)
@@ -43,7 +45,9 @@ async def test_refused_login_is_retried_only_after_a_successful_login_check(erro
     assert await server.connects_within(5)
 
 
-async def test_a_refused_login_is_not_retried_until_a_password_is_stored(autojump_clock):
+async def test_monitor_does_not_retry_a_refused_source_login_until_the_password_changes(
+    autojump_clock,
+):
     server = Server(None)
     server.monitor.login.refused(SourceLoginError("denied"), trio.current_time())
     assert not await server.connects_within(300)

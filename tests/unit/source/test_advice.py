@@ -99,7 +99,7 @@ def test_source_with_recommended_settings_passes_all_checks() -> None:
         ),
     ],
 )
-def test_a_bad_setting_is_reported_with_its_remedy(
+def test_source_check_reports_each_bad_mysql_variable_with_a_suggested_fix(
     name: str, changed: dict[str, str], value: str, verdict: str, hint: str
 ) -> None:
     found = checks(replace(SURVEY, variables=RIGHT | changed))
@@ -149,7 +149,7 @@ def test_a_mariadb_server_that_could_never_be_promoted_gets_a_warning() -> None:
     assert "cannot be promoted" in found.problem
 
 
-def test_full_row_metadata_is_advised_without_a_warning() -> None:
+def test_minimal_binlog_row_metadata_passes_the_check_with_a_hint_to_use_full() -> None:
     assert "binlog_row_metadata" not in checks()
     survey = replace(SURVEY, variables=RIGHT | {"binlog_row_metadata": "MINIMAL"})
     found = checks(survey)["binlog_row_metadata"]
@@ -157,7 +157,7 @@ def test_full_row_metadata_is_advised_without_a_warning() -> None:
     assert found.hint.endswith("SET PERSIST binlog_row_metadata = FULL")
 
 
-def test_unlogged_and_filtered_changes_are_reported() -> None:
+def test_source_check_warns_about_log_replica_updates_off_and_binlog_do_db_filters() -> None:
     """What a replica does not log, and databases that are left out."""
     variables = RIGHT | {"log_replica_updates": "OFF"}
     found = checks(

@@ -33,7 +33,7 @@ def test_single_transaction_is_proposed_without_batching_delay():
 
 
 @pytest.mark.parametrize("in_flight", [1, 3])
-def test_batching_delay_is_bounded(in_flight):
+def test_later_transactions_do_not_extend_the_batching_delay_of_the_first(in_flight):
     """Later transactions do not make the first wait longer."""
     gathering = BatchTimer()
     gathering.proposed(0.0)
@@ -100,14 +100,14 @@ def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
     return gathering.rests_until
 
 
-def test_a_pause_follows_a_batch_unless_the_interval_is_0():
+def test_receiver_pauses_between_batches_unless_the_batch_interval_is_zero():
     assert rest_after(BatchTimer(0.01), DISK_PAGE_BYTES) == 0.01
     assert rest_after(BatchTimer(0.01), TRANSACTION) == 0.01 * SMALL_BATCH_INTERVAL_FACTOR
     assert rest_after(BatchTimer(0.01)) is None
     assert rest_after(BatchTimer(0), TRANSACTION) is None
 
 
-def test_no_pause_delays_a_commit_a_large_transaction_or_catching_up():
+def test_no_batch_pause_for_waiting_commits_large_transactions_or_a_backlog():
     gathering = BatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None

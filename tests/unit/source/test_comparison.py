@@ -59,7 +59,7 @@ def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:
         (f"{UUID}:1-12", f"{UUID}:1-11", "unfit", "", f"{UUID}:10-12"),
     ],
 )
-def test_a_candidate_is_judged_by_its_executed_gtids(
+def test_failover_candidate_verdict_is_based_on_its_missing_and_extra_gtids(
     has: str, purged: str, verdict: str, missing: str, extra: str
 ) -> None:
     found = judge(candidate(has, purged=purged), relay(f"{UUID}:1-9"), is_replica=False)
@@ -71,7 +71,7 @@ def test_a_candidate_is_judged_by_its_executed_gtids(
     assert bool(found.reason) == (verdict != "ready")
 
 
-def test_a_lagging_candidate_is_told_to_attach_unless_it_is_already_a_replica() -> None:
+def test_lagging_candidate_gets_a_hint_to_attach_to_the_relay_unless_already_attached() -> None:
     """A replica of the relay by itself, and any other server once it is one."""
     behind, state = candidate(f"{UUID}:1-4"), relay(f"{UUID}:1-9")
     assert judge(behind, state, is_replica=True).hint == ""
@@ -94,7 +94,7 @@ def test_in_flight_commits_of_a_busy_source_are_not_reported_as_lost() -> None:
     assert (found.verdict, str(found.missing_set), str(found.extra_set)) == ("ready", "", "")
 
 
-def test_a_candidate_that_the_receiver_would_refuse_is_unfit() -> None:
+def test_failover_candidate_without_log_bin_is_rated_unfit() -> None:
     found = judge(candidate(f"{UUID}:1-9", has_binlog=False), relay(f"{UUID}:1-9"), is_replica=True)
     assert (found.verdict, "log_bin" in found.reason) == ("unfit", True)
 

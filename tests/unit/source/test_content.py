@@ -61,7 +61,7 @@ STORED = [BEGIN, *rows(b"row1row2"), XID]
         (read(STORED, time=1_700_000_005), True),
     ],
 )
-def test_rows_are_compared_by_table_values_and_time(
+def test_transactions_are_compared_by_table_row_values_and_timestamp(
     found: TransactionSample, is_other: bool
 ) -> None:
     assert is_different_transaction(read(STORED), found, is_origin=False) == is_other
@@ -85,7 +85,7 @@ def test_transaction_comparison_tolerates_statements_rewritten_by_a_replica(
     )
 
 
-def test_only_the_beginning_of_a_large_transaction_is_read() -> None:
+def test_transaction_comparison_reads_only_the_first_bytes_of_a_large_transaction() -> None:
     data = bytes(range(250)) * 4000
     many = read([BEGIN, *rows(*(data[at : at + 8000] for at in range(0, len(data), 8000))), XID])
     one = read([BEGIN, *rows(data), XID])

@@ -138,14 +138,16 @@ def test_filtered_client_using_the_sources_uuid_does_not_stop_the_receiver() -> 
     assert asked(server(A), choice=FILTERED).pulls
 
 
-def test_the_decision_table_has_one_row_for_each_code() -> None:
+def test_source_selection_table_has_exactly_one_row_per_decision_code() -> None:
     assert [row.code for row in DECISION_TABLE_ROWS] == list(Code)
 
 
 @pytest.mark.parametrize(
     ("code", "action"), [(row.code.value, row.action) for row in DECISION_TABLE_ROWS]
 )
-def test_each_row_of_the_decision_table_has_a_matching_example(code: str, action: str) -> None:
+def test_each_source_selection_rule_gives_the_expected_action_for_its_example(
+    code: str, action: str
+) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
     assert bool(decision.text) != decision.pulls
@@ -173,7 +175,7 @@ def test_relay_switches_source_only_to_a_promoted_server(
     assert asked(told, health=health).pulls == is_taken
 
 
-def test_former_source_is_accepted_again_only_with_its_successors_transactions() -> None:
+def test_old_source_is_reused_only_if_it_has_the_newer_sources_transactions() -> None:
     later = f"{A}:1-5,{B}:1"
     assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
     assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
@@ -184,7 +186,7 @@ def test_former_source_is_accepted_again_only_with_its_successors_transactions()
     assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted").pulls
 
 
-def test_replica_can_replace_the_source_only_if_that_is_a_replica_without_semi_sync() -> None:
+def test_relay_switches_between_replicas_only_if_it_follows_a_replica_without_semi_sync() -> None:
     reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
     assert asked(reader, choice=on_purpose, health="lost").code == "peer"
     assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
@@ -240,7 +242,7 @@ def test_diverged_mariadb_server_gets_a_give_up_hint_instead_of_a_replicate_hint
     assert hint.endswith("give-up 0-1-6..9")
 
 
-def test_given_up_gtids_do_not_hide_a_gap_on_mariadb() -> None:
+def test_discarded_mariadb_gtids_do_not_hide_purged_gtids_that_need_accept_gap() -> None:
     told = mariadb(3, "0-1-13,0-3-30", purged="0-3-14")
     relay = {"source": "mariadb-server-1", "config": {"flavor": "mariadb"}}
     decision = asked(told, **relay, has="0-1-40", had="0-1-13", **NAMED)
@@ -249,7 +251,7 @@ def test_given_up_gtids_do_not_hide_a_gap_on_mariadb() -> None:
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize(("purged", "is_served"), [(f"{A}:1-2", True), (f"{A}:1-3", False)])
-def test_a_candidate_is_told_to_attach_only_if_the_relay_has_its_missing_gtids(
+def test_attach_hint_is_given_only_if_the_relay_has_the_candidates_missing_gtids(
     purged: str, *, is_served: bool, read_only: bool
 ) -> None:
     told = server(B, f"{A}:1-2", read_only=read_only, replication="none")
@@ -283,7 +285,7 @@ def test_transactions_that_mariadb_replicated_but_did_not_log_count_as_purged(
     assert from_mariadb(told, (1, 1, 5)).code == code
 
 
-def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None:
+def test_mariadb_gtids_covered_by_an_accepted_gap_are_not_counted_as_missing() -> None:
     """A purged position stands for all numbers up to it, also those of other servers."""
     has = GtidSet.parse("0-1-64,0-3-80")
     known = StoredState(
@@ -295,7 +297,7 @@ def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None
     assert not find_missing_gtids(known, mariadb(2, "0-3-80"))
 
 
-def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
+def test_relay_switches_from_a_demoted_source_once_the_new_primary_commits_a_write() -> None:
     both = f"{A}:1-5,{B}:1-2"
     former = OldSourceReport(
         address="a:1", info=server(A, both, read_only=True, replication="running")
@@ -305,7 +307,7 @@ def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() ->
     assert asked(server(B, both), **now, has_committed=GtidSet.parse(f"{B}:2")).code == "promoted"
 
 
-def test_a_replicating_server_is_a_second_writer_if_it_goes_on_writing() -> None:
+def test_replica_that_commits_its_own_transactions_is_reported_as_a_second_writer() -> None:
     told = server(B, f"{A}:1-5,{B}:1-2", replication="running")
     now = {"former": OldSourceReport(address="a:1", info=server(A, replication="stopped"))}
     assert asked(told, **now).code == "standby"
@@ -516,7 +518,7 @@ def test_former_source_promoted_before_catching_up_is_refused_with_a_hint() -> N
     assert "Switch semi-sync off there" in decision.hint
 
 
-def test_a_primary_does_not_lack_its_own_commit_that_waits_for_the_relay() -> None:
+def test_new_primarys_commit_waiting_for_semi_sync_is_not_counted_as_missing() -> None:
     """The relay has it through the old source, which is a replica now and acknowledges nothing."""
     waiting = server(B, f"{A}:1-5", gtid_owned=GtidSet.parse(f"{B}:1"), has_semi_sync=True)
 
@@ -524,7 +526,9 @@ def test_a_primary_does_not_lack_its_own_commit_that_waits_for_the_relay() -> No
 
 
 @pytest.mark.parametrize(("reason", "was_replica"), [("named", False), ("failover", True)])
-def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica: bool) -> None:
+def test_source_reached_at_a_new_address_keeps_its_primary_or_replica_role(
+    reason: str, *, was_replica: bool
+) -> None:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
     known = StoredState(config=SourceConfig(), choice=choice)
     report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
@@ -533,7 +537,7 @@ def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica:
     assert not wants_replica_as_source(replace(known, choice=moved))
 
 
-def test_a_source_with_two_addresses_keeps_the_current_address_while_it_is_valid() -> None:
+def test_receiver_keeps_a_working_source_address_if_the_same_server_has_a_second_address() -> None:
     """A read-only one is doubtful under both, and a change would call its promotion off."""
     twin = server(A, address="b:1", read_only=True)
     assert asked(twin, health="doubtful").code == "peer"

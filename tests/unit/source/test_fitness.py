@@ -92,7 +92,9 @@ def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> No
         ({"verdict": "behind"}, {"verdict": "behind", "priority": 80, "seconds_behind": 60}, "a"),
     ],
 )
-def test_the_highest_priority_wins_unless_that_candidate_lags(first, second, best):
+def test_candidate_with_the_highest_failover_priority_ranks_first_unless_it_lags(
+    first, second, best
+):
     ready = Judgement(verdict="ready", version="8.4.2")
     candidates = [replace(ready, address="a", **first), replace(ready, address="b", **second)]
     assert rank_for_failover(candidates)[0].address == best

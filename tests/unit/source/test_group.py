@@ -32,7 +32,7 @@ def rows(*states: str) -> list[tuple[str, str, int, str]]:
         (["ERROR", "ONLINE", "ONLINE"], 2, "ERROR"),
     ],
 )
-def test_a_partitioned_member_is_distinguished_from_an_idle_one(
+def test_group_replication_member_cut_off_from_the_majority_is_reported_as_a_problem(
     states: list[str], members: int, part: str
 ) -> None:
     group = parse_replication_group(rows(*states), A.upper(), read_only=False, name="g")
@@ -69,7 +69,7 @@ def test_discovered_group_members_are_stored_per_configured_source() -> None:
     assert known_group_members(CONFIG, now) == ["db1:3306", "db2:3306"]
 
 
-def test_the_relay_leaves_a_member_outside_its_group_if_other_members_exist() -> None:
+def test_relay_abandons_a_server_that_left_its_replication_group_if_others_remain() -> None:
     for group in (STOPPED, OUTSIDE):
         assert reason_to_leave_member(group, ["db1:3306", "db2:3306"])
         # The last member may be used alone; another one is not the last.

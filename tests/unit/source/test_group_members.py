@@ -73,7 +73,7 @@ async def test_receiver_switches_to_another_group_member_when_its_source_stops()
         assert pull.receiver.status().address == other.address
 
 
-async def test_the_relay_leaves_a_partitioned_member_even_though_it_answers() -> None:
+async def test_receiver_leaves_a_partitioned_group_replication_member_that_still_responds() -> None:
     """It would look like a source on which nothing happens. It is not returned to by itself."""
     async with pulling_from_a_group() as (pull, first, other):
         see(other, [other, first])
@@ -123,7 +123,9 @@ async def test_writable_server_that_left_the_group_is_not_chosen_automatically(
         assert "replication_group" not in pull.node.state.source.variables
 
 
-async def test_a_server_outside_of_the_group_is_taken_if_an_operator_chooses_it() -> None:
+async def test_receiver_uses_a_server_outside_the_replication_group_if_explicitly_configured() -> (
+    None
+):
     """Nobody may write there yet, as at a member that was stopped; but it never was a member."""
     async with pulling_from_a_group() as (pull, first, other):
         replica = source_of(one_file(), executed=f"{A_TEXT}:1-2")

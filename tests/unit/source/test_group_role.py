@@ -38,7 +38,7 @@ def seen_at(member: str, primaries: str = "b") -> ReplicationGroup:
         (None, "primary", []),
     ],
 )
-def test_preferred_members_are_online_and_have_the_followed_role(
+def test_preferred_group_replication_members_are_online_and_have_the_configured_role(
     group: ReplicationGroup | None, role: str, better: list[str]
 ) -> None:
     assert list_members_with_role(group, role, SourceConfig(addresses=["c:1"])) == better
@@ -59,7 +59,7 @@ def test_preferred_members_are_online_and_have_the_followed_role(
         ("primary a:1", ReplicationGroup(members=()), "a:1", None),
     ],
 )
-def test_the_followed_role_is_that_of_the_first_candidate_when_it_was_configured(
+def test_group_role_to_follow_defaults_to_the_role_of_the_first_configured_address(
     known: str, group: ReplicationGroup | None, address: str, stored: str | None
 ) -> None:
     variables = {GROUP_ROLE_VARIABLE_NAME: known} if known else {}
@@ -80,7 +80,9 @@ def test_the_followed_role_is_that_of_the_first_candidate_when_it_was_configured
         (SourceConfig(follow="any"), "any"),
     ],
 )
-def test_a_configured_role_overrides_the_recorded_role(config: SourceConfig, role: str) -> None:
+def test_configured_group_replication_role_overrides_the_previously_recorded_role(
+    config: SourceConfig, role: str
+) -> None:
     assert (
         group_role_to_follow(
             config, ReceiverSession(variables={GROUP_ROLE_VARIABLE_NAME: "secondary a:1"})

@@ -57,7 +57,7 @@ def test_an_empty_gtid_set_after_a_reset_is_not_yet_treated_as_a_loss() -> None:
     ).find_irrecoverable_gtids(gtids(f"{SOURCE}:1-12"), KNOWN)
 
 
-def test_missing_own_gtids_of_a_server_other_than_the_source_do_not_count_as_lost() -> None:
+def test_gtids_missing_on_a_rebuilt_former_source_do_not_count_as_lost() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
     assert not server_gtid_sets(source_info()).find_irrecoverable_gtids(
@@ -133,7 +133,7 @@ def test_lagging_galera_node_with_the_shared_server_id_has_no_lost_gtids() -> No
     ).find_irrecoverable_gtids(had, known)
 
 
-def test_a_sample_identifies_the_server_that_wrote_the_transaction() -> None:
+def test_sampled_transaction_exposes_the_gtid_of_the_server_that_wrote_it() -> None:
     """Of MySQL and of MariaDB."""
     assert sample().gtid == (OWN, "", 3)
     assert str(sample()) == f"{SOURCE}:3"
@@ -181,7 +181,7 @@ def test_one_sampled_transaction_shows_whether_the_history_has_diverged(
     assert is_different_transaction(stored, found, is_origin=is_origin) is other
 
 
-def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
+def test_history_check_requests_only_transactions_still_in_the_sources_binlogs() -> None:
     """Not what it purged or lacks, but what it is committing."""
     now = source_info(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
     assert [

@@ -23,7 +23,7 @@ USED = AcknowledgedPosition(is_used=True, file="bin.1", position=4)
 
 
 @pytest.mark.parametrize("version", [12, 13])
-async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
+async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_support_it(
     version, autojump_clock
 ):
     """Each entry is a change of the answer, and an older member gets none."""

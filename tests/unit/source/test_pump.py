@@ -170,7 +170,9 @@ async def test_receiver_metrics_eventually_count_all_received_events(autojump_cl
 
 
 @pytest.mark.parametrize("is_mixed", [False, True])
-async def test_transactions_that_an_idle_source_skipped_are_recorded(autojump_clock, is_mixed):
+async def test_heartbeats_advance_the_stored_position_past_transactions_the_source_skipped(
+    autojump_clock, is_mixed
+):
     """Once a second heartbeat shows that it is the end, and if all members understand that."""
     async with caught_up() as session:
         state, file, start = session.node.state, session.file, session.file.position
@@ -220,7 +222,7 @@ async def test_transactions_are_batched_by_interval_when_no_semi_sync_commit_wai
 
 
 @pytest.mark.parametrize("cut", range(31, 38))
-async def test_the_first_waiting_commit_ends_the_pause_between_batches(autojump_clock, cut):
+async def test_semi_sync_ack_request_ends_the_batching_delay_immediately(autojump_clock, cut):
     """Before the relay has seen that semi-sync is on, and wherever the request is split."""
     async with caught_up() as session:
         session.asks = session.pump.acknowledger.is_on = False
@@ -244,7 +246,7 @@ async def test_events_received_before_a_connection_reset_are_stored(autojump_clo
         assert session.node.state.executed.count() == 1 + count
 
 
-async def test_a_slow_commit_does_not_hold_up_the_next_batches(autojump_clock):
+async def test_slow_raft_commit_does_not_block_proposing_the_next_batches(autojump_clock):
     async with caught_up() as session:
         session.node.is_holding = True
         for _ in range(12):
@@ -273,7 +275,9 @@ async def test_partly_sent_semi_sync_ack_is_completed_before_the_next_ack(autoju
 
 
 @pytest.mark.parametrize("fate", ["lost", "another session"])
-async def test_events_that_the_log_rejected_are_not_acknowledged(autojump_clock, fate):
+async def test_no_semi_sync_ack_is_sent_for_events_that_were_not_committed_to_the_log(
+    autojump_clock, fate
+):
     async with caught_up() as session:
         session.node.is_holding = True
         await session.send(session.transaction())

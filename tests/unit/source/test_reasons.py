@@ -26,7 +26,7 @@ OTHER = replace(BEST, address="b:1")
         ),
     ],
 )
-def test_the_reason_given_against_a_server_is_the_criterion_that_ranks_it_lower(
+def test_failover_explanation_names_the_criterion_that_ranked_a_candidate_lower(
     other: Judgement, reason: str
 ) -> None:
     chosen, passed_over = explain_candidate_choice("a:1", [BEST, other], {})
@@ -35,7 +35,7 @@ def test_the_reason_given_against_a_server_is_the_criterion_that_ranks_it_lower(
     assert passed_over == f"b:1 is not chosen: {reason}"
 
 
-def test_a_better_server_that_the_guard_excludes_gets_the_guards_reason() -> None:
+def test_failover_explanation_gives_the_guards_reason_for_excluding_a_better_candidate() -> None:
     chosen, passed_over = explain_candidate_choice(
         "b:1", [BEST, OTHER], {"a:1": "it has just failed"}
     )

@@ -76,7 +76,7 @@ async def test_changed_source_password_is_reported_while_the_dump_keeps_running(
         assert len(source.requests) == 1
 
 
-async def test_other_servers_are_watched_while_the_source_refuses_the_password():
+async def test_failover_candidates_are_still_monitored_while_the_source_rejects_the_password():
     source, other = (source_of(one_file(), executed=f"{A_TEXT}:1-2") for _ in range(2))
     async with serving(other), pulling(source) as pull:
         pull.node.configure(pull.config(source.address, other.address))
@@ -95,7 +95,7 @@ async def test_other_servers_are_watched_while_the_source_refuses_the_password()
             await pull.until(is_seen)
 
 
-async def test_a_session_stores_received_events():
+async def test_receiver_stores_the_sources_events_and_updates_status_and_metrics():
     """First by GTID set; then each transaction as it comes; the metrics follow."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -137,7 +137,7 @@ async def test_a_session_record_uses_only_fields_that_every_member_supports(
 
 
 @pytest.mark.parametrize(("version", "is_told"), [(3, False), (4, True)])
-async def test_settings_changed_during_a_dump_are_reported(version, is_told, monkeypatch):
+async def test_source_variables_changed_during_a_dump_are_reported(version, is_told, monkeypatch):
     """A new file is the sign: gtid_mode begins one. The dump goes on meanwhile."""
     monkeypatch.setattr(source_watch, "ASK_SECONDS", 600.0)
     monkeypatch.setattr(source_watch, "POLL_SECONDS", 0.01)
@@ -166,7 +166,7 @@ async def test_settings_changed_during_a_dump_are_reported(version, is_told, mon
 
 
 @pytest.mark.parametrize(("version", "is_told"), [(12, False), (13, True)])
-async def test_an_incident_is_logged_once_every_member_understands_it(
+async def test_incident_event_is_recorded_in_raft_only_if_all_members_support_it(
     version, is_told, monkeypatch
 ):
     monkeypatch.setattr(source_watch, "POLL_SECONDS", 0.01)
@@ -238,7 +238,7 @@ async def test_receiver_reports_an_error_if_the_source_lacks_the_configured_comp
             assert source.requests == []
 
 
-async def test_the_dump_is_asked_for_only_after_the_session_is_applied():
+async def test_receiver_requests_the_dump_only_after_its_session_entry_is_committed():
     """While the session's entry is not committed no dump command goes out."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
@@ -292,7 +292,7 @@ async def test_receiver_stop_survives_a_leader_change_until_it_is_started_again(
         assert pull.node.sessions() == 2
 
 
-async def test_a_heartbeat_sets_the_time_up_to_which_everything_is_received():
+async def test_source_heartbeat_updates_received_until_in_the_receiver_status():
     """With a heartbeat; that is not known before, nor of a receiver that was stopped."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -335,7 +335,7 @@ async def test_a_new_leader_resumes_by_itself():
         assert pull.node.sessions() == 2 and pull.node.state.source.term == 2
 
 
-async def test_a_newer_session_in_the_log_ends_the_current_session():
+async def test_receiver_reconnects_when_another_session_entry_supersedes_its_own():
     """When the log refuses a batch the session ends, and a new one takes over."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -350,7 +350,7 @@ async def test_a_newer_session_in_the_log_ends_the_current_session():
         assert pull.node.state.executed == GtidSet.parse(f"{A_TEXT}:1-3")
 
 
-async def test_a_batch_that_the_log_refuses_ends_the_session():
+async def test_receiver_reconnects_when_the_state_machine_rejects_an_event_batch():
     """Everything behind it would be refused too, so a new session sends all of it again."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -370,7 +370,7 @@ async def test_a_batch_that_the_log_refuses_ends_the_session():
         await pull.until_whole(file)
 
 
-async def test_a_lost_proposal_ends_the_session():
+async def test_receiver_reconnects_when_a_raft_proposal_is_lost():
     """Whether it is in the log nobody knows: a new session asks from what is applied."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -387,7 +387,7 @@ async def test_a_lost_proposal_ends_the_session():
         await pull.until_whole(file)
 
 
-async def test_the_open_transactions_size_is_shown_while_it_arrives():
+async def test_metric_shows_the_bytes_received_of_an_unfinished_transaction():
     """The gauge says how much of a transaction is here, and 0 when the session is over."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -410,7 +410,7 @@ async def test_the_open_transactions_size_is_shown_while_it_arrives():
         assert gauge() == 0
 
 
-async def test_a_different_file_under_the_same_name_begins_an_epoch():
+async def test_source_reusing_a_binlog_name_for_a_different_file_starts_a_new_epoch():
     """The source was set up anew with the same uuid: a new epoch, asked for by GTID set."""
     file, other = one_file(), BinlogFile("bin.000001", created=1_800_000_000)
     executed = GtidSet.parse(f"{A_TEXT}:1-2")
@@ -483,7 +483,9 @@ TORN = DumpRefusedError(
 
 
 @pytest.mark.parametrize("is_torn", [True, False])
-async def test_partial_writes_of_a_crashed_source_are_skipped(*, is_torn: bool) -> None:
+async def test_receiver_skips_a_truncated_transaction_left_by_a_mariadb_source_crash(
+    *, is_torn: bool
+) -> None:
     """MariaDB leaves half an event or half a transaction at the end of the file. Asked by GTID it
     begins with the next one."""
     crashed, end, half = crashed_file()
@@ -558,7 +560,7 @@ def crashed_source(*scripts: list[bytes], **options: Any) -> ScriptedSource:
         (DumpRefusedError(1227, "42000", "Access denied; you need"), "Access denied"),
     ],
 )
-async def test_a_problem_that_needs_an_operator_is_shown_as_an_error_until_resolved(refusal, words):
+async def test_receiver_shows_a_permanent_source_error_and_resumes_once_it_is_fixed(refusal, words):
     """The source's own words are shown; when the cause is gone it runs again by itself."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2", refusals=[refusal, refusal])
     good = source.scripts[0]
@@ -588,7 +590,7 @@ async def test_source_start_retries_immediately_from_the_error_state():
             nursery.cancel_scope.cancel()
 
 
-async def test_a_replaced_dump_makes_the_receiver_confirm_leadership_and_retry():
+async def test_receiver_confirms_leadership_and_retries_after_a_duplicate_server_uuid_error():
     """Another dump with the cluster's uuid: read-index, then another try; never a stop."""
     replaced = DumpRefusedError(
         1236, "HY000", "A replica with the same server_uuid/server_id as this replica has connected"
@@ -600,7 +602,7 @@ async def test_a_replaced_dump_makes_the_receiver_confirm_leadership_and_retry()
         assert pull.node.reads == 1
 
 
-async def test_a_full_reserve_pauses_reading_until_there_is_room():
+async def test_receiver_pauses_while_the_disk_quota_is_full_and_resumes_when_space_is_freed():
     """Nothing is proposed beyond the reserve; the words are the pinned ones."""
     full = [False]
     file = one_file()
@@ -683,7 +685,7 @@ async def test_sets_that_do_not_fit_are_an_error_that_names_them():
         assert pull.node.sessions() == sessions
 
 
-async def test_a_source_that_only_lagged_is_retried_without_the_long_operator_delay():
+async def test_source_that_was_briefly_behind_the_relay_is_retried_without_the_long_delay():
     """A node of another relay cluster, restarted, has less for a moment than was pulled from it."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
@@ -840,7 +842,7 @@ async def test_stream_error_directly_after_a_transaction_triggers_an_immediate_r
         assert pull.node.files()[file.name] == b"\xfebin" + b"".join(e.event for e in file.events)
 
 
-async def test_events_are_batched_while_proposals_wait():
+async def test_receiver_builds_larger_batches_while_raft_proposals_are_pending():
     """When commits are slow, a few proposals wait and the rest makes larger batches."""
     file = one_file(1)
     source = source_of(file, executed=f"{A_TEXT}:1-60")
@@ -900,7 +902,7 @@ async def test_every_mariadb_read_only_value_is_interpreted_correctly(
         assert (await pull.receiver.query_server_info(config, PASSWORD)).read_only == is_read_only
 
 
-async def test_a_slow_login_fails_the_check_only_for_a_source_that_is_not_yet_configured(
+async def test_source_check_timeout_is_an_error_only_for_a_source_not_yet_configured(
     monkeypatch,
 ):
     """One that has not answered when the time for a check is up looks like one that hangs."""
@@ -929,7 +931,7 @@ async def test_a_silent_source_is_shown_in_the_status_before_the_login_times_out
             nursery.cancel_scope.cancel()
 
 
-async def test_a_password_sealed_with_another_key_is_an_error():
+async def test_source_password_encrypted_with_another_key_puts_the_receiver_in_error_state():
     """It is said which key is missing, never what was sealed."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
@@ -1130,7 +1132,7 @@ async def test_a_paused_receiver_pulls_nothing_until_released():
         await pull.until_status("running")
 
 
-async def test_batches_in_flight_are_compared_before_a_session_resumes():
+async def test_receiver_rechecks_the_source_if_an_in_flight_batch_commits_during_reconnect():
     """A batch of the session before is committed only after the next source was looked at, which
     lacks it: to go on there would part the replicas from it. No dump is asked for."""
     file = one_file()
@@ -1291,7 +1293,7 @@ async def test_transactions_that_the_source_skips_are_acknowledged():
         await pull.until(lambda: acknowledged(source) == (file.name, file.position + 500))
 
 
-async def test_a_lost_proposal_is_not_acknowledged():
+async def test_no_semi_sync_ack_is_sent_for_a_transaction_whose_raft_proposal_was_lost():
     """Only the session that stored it tells of it, when the source has sent it again."""
     file = one_file()
     source = semi_sync_source(file, executed=f"{A_TEXT}:1-3")

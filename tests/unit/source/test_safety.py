@@ -52,7 +52,7 @@ def test_without_semi_sync_commits_are_unsafe_and_lag_counts_as_data_loss():
     assert lost == [0, 0, 0, 0, 1, 1, 1, 1, 1, 0, 0]
 
 
-def test_a_former_source_stays_safe_only_while_it_blocks_its_commits():
+def test_commits_stay_safe_after_a_source_error_only_if_semi_sync_never_times_out():
     stopped = SourceConfig(semi_sync=True)
     for record, settings in itertools.product(RECORDS, SETTINGS):
         now, holds = choice(record, settings), record == SAFE and settings == FOR_GOOD
@@ -69,7 +69,7 @@ def test_a_former_source_stays_safe_only_while_it_blocks_its_commits():
     ("settings", "seconds", "is_lost"),
     [(TEN_SECONDS, 9, False), (TEN_SECONDS, 11, True), (NOT_ALONE, 1, False), (NOT_ALONE, 9, True)],
 )
-def test_a_disconnected_source_counts_as_a_loss_after_its_semi_sync_timeout(
+def test_data_loss_is_assumed_once_the_source_is_disconnected_past_its_semi_sync_timeout(
     settings, seconds, is_lost
 ):
     started = SourceConfig(started=True, semi_sync=True)
@@ -110,7 +110,7 @@ def test_newly_promoted_source_inherits_its_predecessors_semi_sync_settings(own,
         (UNSAFE, OFF, True, False),
     ],
 )
-def test_a_restart_of_a_read_only_source_does_not_erase_its_settings(
+def test_stored_semi_sync_settings_survive_a_restart_of_the_source_as_read_only(
     record, stored, is_enabled, is_kept
 ):
     now = choice(record, stored)

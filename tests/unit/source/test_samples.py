@@ -50,7 +50,7 @@ def refusal(code: int, text: str = "no") -> bytes:
         (refusal(1227), SourceRefusedError),
     ],
 )
-async def test_an_interrupted_dump_does_not_count_as_a_sample(
+async def test_fetching_a_transaction_for_comparison_raises_if_the_dump_is_interrupted(
     data: bytes, error: type[Exception]
 ) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
@@ -66,7 +66,9 @@ async def test_an_interrupted_dump_does_not_count_as_a_sample(
         refusal(1235),
     ],
 )
-async def test_a_dump_without_the_requested_transaction_gives_no_sample(data: bytes) -> None:
+async def test_fetching_a_transaction_for_comparison_fails_if_the_dump_omits_it(
+    data: bytes,
+) -> None:
     shown = FetchedTransaction()
     await read_fetched_transaction(Sent(data), sample(), shown)
     assert shown.sample is None and shown.refusal

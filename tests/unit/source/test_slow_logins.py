@@ -32,7 +32,7 @@ def pull(monkeypatch: pytest.MonkeyPatch) -> Pull:
 
 
 @pytest.mark.parametrize(("stored", "seconds"), [(0, 10), (3, 10), (13, 13), (120, 15)])
-async def test_the_wait_for_server_info_is_configurable(
+async def test_source_info_query_honours_the_configured_connect_timeout(
     pull: Pull, autojump_clock: object, stored: int, seconds: int
 ) -> None:
     began = trio.current_time()
@@ -63,7 +63,7 @@ def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> Non
     )
 
 
-async def test_a_failover_that_times_out_suggests_source_set(
+async def test_failover_connection_timeout_suggests_the_source_set_command(
     pull: Pull, autojump_clock: object
 ) -> None:
     operations = source_switch.SourceFailover(

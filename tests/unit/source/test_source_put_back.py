@@ -17,7 +17,7 @@ from tests.support.source.scripted_source import (
 )
 
 
-async def test_a_source_that_lost_transactions_stops_the_relay_permanently() -> None:
+async def test_receiver_stays_stopped_after_the_source_loses_already_relayed_transactions() -> None:
     """Not until its numbers have passed those held, nor for the next leader."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -44,7 +44,7 @@ async def test_a_source_that_lost_transactions_stops_the_relay_permanently() -> 
         assert pull.node.files()[file.name] == b"\xfebin" + b"".join(e.event for e in file.events)
 
 
-async def test_transactions_that_a_source_replaced_count_as_lost() -> None:
+async def test_gtids_that_the_source_reused_for_other_transactions_are_reported_as_lost() -> None:
     """It was put back to its second transaction, and has written two others before it is asked."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -105,7 +105,7 @@ async def test_a_restored_source_that_reused_old_gtids_is_detected() -> None:
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_transactions_returned_by_other_servers_do_not_hide_a_divergence() -> None:
+async def test_source_gtid_reuse_is_detected_even_if_the_last_transaction_still_matches() -> None:
     """In a ring the last stored transaction is the same there, and the source's own are others."""
     file = file_of(ALL).transaction(UUID(OTHER).bytes, 1, DDL)
     source = source_with(file, f"1-5,{OTHER}:1")
@@ -132,7 +132,9 @@ async def test_the_suggested_remedies_name_the_channel() -> None:
         await pull.until_status("error", told)
 
 
-async def test_a_replica_that_refetched_its_lost_tail_is_resumed() -> None:
+async def test_receiver_resumes_once_an_intermediate_replica_refetches_its_lost_transactions() -> (
+    None
+):
     """What it fetched a second time lies at another place of its binary log."""
     file = file_of(ALL, writer=OTHER)
     source = source_with(file, "1-5", writer=OTHER)
@@ -188,7 +190,7 @@ async def test_source_start_resumes_replication_after_the_lost_data_was_restored
 
 
 @pytest.mark.parametrize("is_same", [True, False])
-async def test_a_shorter_source_file_triggers_a_comparison_of_the_last_transaction(
+async def test_position_past_the_end_of_the_sources_binlog_triggers_a_history_comparison(
     is_same: bool,
 ) -> None:
     """The source refuses the position: it is asked for the last transaction, and that decides."""

@@ -26,7 +26,7 @@ def test_spare_source_connections_leave_enough_of_the_user_limit_for_the_leader(
         )
 
 
-async def test_each_spare_connection_carries_one_dump_while_logins_fail():
+async def test_receiver_dumps_over_pre_opened_connections_while_new_logins_fail():
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:
@@ -47,7 +47,7 @@ async def test_each_spare_connection_carries_one_dump_while_logins_fail():
         nursery.cancel_scope.cancel()
 
 
-async def test_a_silent_dump_is_replaced_if_the_source_still_answers():
+async def test_receiver_restarts_a_stalled_dump_if_the_source_still_answers_queries():
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2", asks=lambda _event: True)
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:

@@ -92,7 +92,7 @@ def test_source_committing_without_its_semi_sync_replicas_is_reported():
     assert missing_replicas_problem("a:1", [needs_two] * 2).action.endswith("replica_count = 1")
 
 
-def test_acknowledgements_count_as_lost_only_if_one_would_have_changed_the_source():
+def test_lost_semi_sync_acks_are_reported_only_if_commits_wait_or_have_timed_out():
     found = {name for name, pulses in CALM.items() if detect_lost_acknowledgements("a:1", pulses)}
     assert not found
     assert detect_lost_acknowledgements("a:1", [HELD] * POLL_HISTORY_LENGTH).code == "commits-wait"

@@ -61,7 +61,9 @@ async def test_admin_statements_require_an_administrator(sql: str, rights: str) 
 
 
 @pytest.mark.parametrize("sql", CHANGES)
-async def test_an_operator_may_run_only_the_statements_its_rights_allow(sql: str) -> None:
+async def test_operate_role_can_control_replication_and_purge_but_not_manage_users(
+    sql: str,
+) -> None:
     """The receiver and the files, but neither users nor what would end the log."""
     on = session(MemorySource(), rights="operate")
     source = {"CHANGE", "START", "STOP", "FLUSH", "PURGE"}
@@ -286,7 +288,9 @@ async def test_administrators_see_all_users_and_other_users_see_only_themselves(
     assert await ask(users, session(source, MONITOR)) == [["'repl'@'%'", "REPLICATION CLIENT"]]
 
 
-async def test_replication_client_shows_the_log_and_process_shows_all_connections() -> None:
+async def test_replication_client_allows_show_binary_logs_and_process_shows_all_connections() -> (
+    None
+):
     """REPLICATION CLIENT shows the log and the receiver, PROCESS everybody's connections."""
     connections = MemoryConnections(open=[process(1, "repl"), process(2, "other")])
     monitor, watcher = session(rights=MONITOR), session(rights=PROCESS)

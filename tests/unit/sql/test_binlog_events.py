@@ -146,7 +146,7 @@ async def test_the_info_column_describes_statements_and_table_maps(
     ]
 
 
-async def test_an_unknown_file_a_mid_event_position_and_the_end_give_different_results() -> None:
+async def test_show_binlog_events_distinguishes_unknown_file_bad_position_and_end_of_log() -> None:
     """An unknown file is told apart from a position inside an event, and from the end."""
     log = MemoryLog()
     assert await read_binlog_events(log.relay, "", 4, 0, 10) == []

@@ -72,7 +72,7 @@ async def test_a_bound_user_can_use_its_own_channels_port_but_no_other_channels_
 
 
 @pytest.mark.parametrize("stopped", [0, 1], ids=["the port's", "the channel's"])
-async def test_a_connection_handed_to_another_channel_ends_when_either_server_stops(
+async def test_connection_routed_to_another_channel_closes_when_either_listener_stops(
     stopped: int,
 ) -> None:
     """Whoever stops: nobody is left who cannot be stopped."""

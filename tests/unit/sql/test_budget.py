@@ -108,7 +108,7 @@ async def test_short_statement_runs_without_yielding_to_the_event_loop() -> None
     assert turns == 0
 
 
-async def test_the_error_names_the_work_that_exceeded_the_budget() -> None:
+async def test_error_3170_names_the_sql_operation_that_exceeded_the_cpu_budget() -> None:
     """By the name of the operation that drew on the account last."""
     on = session()
     on.user_variables.set("long", "a" * (1 << 20))

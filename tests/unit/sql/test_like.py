@@ -25,7 +25,7 @@ def steps_of(pattern: str, text: str) -> int:
     return steps
 
 
-def test_a_long_pattern_takes_no_more_steps_than_a_short_one() -> None:
+def test_like_matching_cost_does_not_grow_with_pattern_length() -> None:
     """Even if a match could begin at every character."""
     text = "a" * 2040
     assert steps_of(f"%{'a' * 510}b", text) < 2 * steps_of("%ab", text) < 20 * len(text)

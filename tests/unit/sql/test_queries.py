@@ -312,7 +312,7 @@ async def test_show_variables_has_no_null_values_before_a_source_is_configured()
     assert [row[0] for row in rows] == sorted({row[0] for row in rows})
 
 
-async def test_off_is_returned_as_a_number_only_for_boolean_variables() -> None:
+async def test_select_returns_boolean_variables_as_numbers_and_enum_variables_as_text() -> None:
     """Other variables have more values than two, and SELECT shows them as they are set."""
     on = session()
     await ask("SET SESSION session_track_gtids = OWN_GTID", on)

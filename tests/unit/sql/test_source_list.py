@@ -43,7 +43,7 @@ def has_quorum(told: list[SourceNode]) -> bool:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_quorum_is_taken_from_the_queried_nodes_own_state(count: int) -> None:
+def test_quorum_in_the_member_list_reflects_the_queried_nodes_own_view(count: int) -> None:
     """However many of the nodes that serve replicas are reached: others may vote as well."""
     told = nodes(count)
     assert has_quorum(told)

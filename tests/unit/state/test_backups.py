@@ -57,7 +57,7 @@ def test_backup_records_are_limited_in_number_and_size(monkeypatch: pytest.Monke
     assert applied.apply(note("two", "a:1-3")).accepted
 
 
-def test_the_start_state_of_a_file_has_the_backups_recorded_at_that_time() -> None:
+def test_state_saved_at_each_binlog_start_includes_the_backups_recorded_by_then() -> None:
     """A new member begins with them and applies what came after."""
     applied = Applied()
     state, cutter = applied.state, applied.session()

@@ -42,7 +42,7 @@ def test_commands_round_trip(packets: bytes, sequence: int) -> None:
     assert Command.FromString(bytes(body)) == command
 
 
-def test_packets_are_a_memory_view_of_the_entry() -> None:
+def test_decoding_a_command_returns_its_packets_as_a_zero_copy_memoryview() -> None:
     """Encoding does not copy the packets back into the command."""
     data = bytearray(encode(Command(event_batch=EventBatch(sequence=1)), b"abc"))
 
@@ -121,19 +121,21 @@ NEWEST = [
     [(each, 1) for each in OLD] + [(each, 2) for each in NEW] + [(each, 4) for each in NEWEST],
     ids=str,
 )
-def test_a_command_carries_the_version_that_it_requires(command: Command, version: int) -> None:
+def test_encoded_raft_command_carries_the_minimum_format_version_needed_to_read_it(
+    command: Command, version: int
+) -> None:
     """A member of the previous version reads everything that is not new, and refuses the rest."""
     fresh = Command.FromString(command.SerializeToString())
     assert decode(encode(fresh))[0].version == version
     assert (version > 1) == (version_needed(command) > 1)
 
 
-def test_older_members_refuse_a_source_with_a_role_to_follow() -> None:
+def test_source_config_with_a_group_role_to_follow_requires_command_version_10() -> None:
     """As the leader they would ignore it."""
     assert version_needed(Command(source_config=SourceConfig(follow="primary"))) == 10
 
 
-def test_a_session_can_be_encoded_for_older_members() -> None:
+def test_receiver_session_is_downgraded_for_older_members_only_in_mysql_gtid_mode() -> None:
     """Settings that are only shown are left out. A session by position or of MariaDB cannot be
     reduced.
     """

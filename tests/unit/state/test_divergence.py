@@ -17,7 +17,7 @@ def differs(uuid: str = A, **more: object) -> Command:
     return Command(history_differs=told)
 
 
-def test_nothing_is_accepted_from_a_diverged_source_until_that_is_resolved() -> None:
+def test_sessions_from_a_diverged_source_are_ignored_until_the_divergence_is_resolved() -> None:
     """The session ends, and the next one of that source is ignored, but not of another source."""
     applied = held_whole()
     assert applied.apply(differs()).accepted
@@ -34,7 +34,7 @@ def test_nothing_is_accepted_from_a_diverged_source_until_that_is_resolved() -> 
     applied.session(epoch=3)
 
 
-def test_old_files_are_not_continued_after_a_divergence_is_resolved() -> None:
+def test_resolving_a_source_divergence_starts_a_new_epoch_instead_of_reusing_binlogs() -> None:
     """The source has the transactions again, but probably at other positions."""
     applied = held_whole()
     applied.apply(differs())
@@ -42,7 +42,7 @@ def test_old_files_are_not_continued_after_a_divergence_is_resolved() -> None:
     assert applied.state.epoch == 2 and not applied.state.has_file_of_current_source
 
 
-def test_a_divergence_is_kept_in_the_stored_state() -> None:
+def test_source_divergence_survives_serialization_and_raises_the_state_version() -> None:
     """The stored state contains the difference, in a version that older programs refuse."""
     applied = held_whole()
     before = applied.state.to_record().version

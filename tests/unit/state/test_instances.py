@@ -89,16 +89,14 @@ def test_filtered_server_stays_suspect_until_it_is_reseeded():
         ("c:1", {"identity": "stranger"}),
     ],
 )
-def test_the_source_keeps_its_role_and_an_unknown_server_is_not_adopted_implicitly(
-    address, changes
-):
+def test_instance_edits_cannot_change_the_sources_role_or_adopt_an_unknown_server(address, changes):
     choice = old_choice()
     with pytest.raises(IllegalEditError):
         edit(choice, entries(choice)[address], changes)
 
 
 @pytest.mark.parametrize("priority", [0, 80])
-def test_a_priority_survives_a_failover_a_seed_and_a_rejoin(priority):
+def test_failover_priority_of_a_server_survives_failover_reseeding_and_rejoin(priority):
     before = old_choice()
     assert entries(before)["a:1"].priority == 50
     edit(before, entries(before)["a:1"], {"priority": priority})

@@ -68,7 +68,7 @@ def test_at_the_token_limit_the_oldest_finished_token_is_evicted(
     assert set(applied.state.join_tokens) == {"a", "c", "d"}
 
 
-def test_records_keep_the_tokens_and_older_programs_refuse_them() -> None:
+def test_join_tokens_survive_state_serialization_and_raise_the_state_version() -> None:
     applied = Applied()
     before = applied.state.to_record()
     applied.apply(token("b"))

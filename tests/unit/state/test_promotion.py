@@ -51,7 +51,9 @@ def test_promotion_state_transitions_only_move_forward():
         ("done", "b:1", "done"),
     ],
 )
-def test_only_the_promotions_own_source_change_marks_it_as_switched(before, to, after, is_cut_off):
+def test_promotion_is_marked_switched_only_when_the_source_changes_to_its_candidate(
+    before, to, after, is_cut_off
+):
     """Nothing is known of the commits of any other server, and no guard may rewind the old one."""
     record = {"id": 1, "state": before, "candidate": "b:1", "is_cut_off": is_cut_off}
     choice = state_with(promotion=record, is_safe=True, is_guarded=True, incident="bin.1:9").choice

@@ -120,7 +120,7 @@ def test_large_batch_row_records_the_byte_range_eligible_for_sendfile(
     assert not row.last_time
 
 
-def test_an_abandoned_transaction_that_began_a_batch_leaves_no_row() -> None:
+def test_index_row_is_deleted_if_its_batch_holds_only_an_abandoned_transaction() -> None:
     """Nothing is truncated if no packet of the first batch was visible."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:2])
@@ -200,7 +200,7 @@ def test_receiver_session_with_an_older_epoch_is_refused() -> None:
     assert len(applied.state.source_uuids) == 2
 
 
-def test_an_empty_relay_starts_at_the_start_set() -> None:
+def test_empty_relay_takes_gtid_executed_and_gtid_purged_from_the_start_gtid_set() -> None:
     """The start set counts until the first file is held, and no longer."""
     applied = Applied()
     applied.session(start_set=gtids("a:1-5"))
@@ -214,7 +214,7 @@ def test_an_empty_relay_starts_at_the_start_set() -> None:
     assert GtidSet.decode(applied.state.files[0].previous_gtids) == gtids("a:1-9")
 
 
-def test_a_malformed_start_set_is_refused_not_raised() -> None:
+def test_malformed_start_gtid_set_rejects_the_command_without_raising() -> None:
     """A command that does not fit never raises an exception."""
     command = session_command()
     command.receiver_session.start_set = b"\1"
@@ -249,7 +249,7 @@ def test_binlog_name_reused_in_a_later_epoch_gets_an_epoch_prefix() -> None:
     assert found is not None and found.ordinal == 3
 
 
-def test_the_name_in_a_rotate_event_is_stable_even_if_its_file_never_arrived() -> None:
+def test_next_binlog_name_in_a_rotate_event_does_not_change_after_a_failover() -> None:
     """A relay of this relay must always read the same bytes, or its positions would not fit."""
     applied = opened()[0]
     first = applied.state.files[0]
@@ -266,7 +266,7 @@ def test_the_name_in_a_rotate_event_is_stable_even_if_its_file_never_arrived() -
     assert applied.state.get_next_served_file_name(second, "binlog.000001") == "e2-binlog.000001"
 
 
-def test_a_skipped_stretch_is_a_gap_even_if_its_transaction_is_abandoned() -> None:
+def test_skipped_binlog_range_stays_a_gap_even_if_the_next_transaction_is_abandoned() -> None:
     """The source skips it for good, so the visible position moves to the end of the gap."""
     applied, file, packets, cutter = opened()
     skipped_to = packets[4].event.start
@@ -331,7 +331,7 @@ def test_binlog_file_row_is_closed_when_the_next_file_begins() -> None:
     assert [before(gtids(s)).ordinal for s in ("", "a:1-2", "a:1-3", "a:1-3,b:1")] == [1, 1, 2, 2]
 
 
-def test_a_file_records_when_it_was_received() -> None:
+def test_binlog_metadata_records_the_receive_times_of_its_first_and_last_batch() -> None:
     """A file has the times of its first and last batch. Programs that do not know them refuse the
     record.
     """
@@ -420,7 +420,9 @@ def packing(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.usefixtures("packing")
 @pytest.mark.parametrize("first", range(1, 13))
-def test_replay_from_any_file_reaches_the_same_state(first: int) -> None:
+def test_replaying_the_raft_log_from_the_start_of_any_binlog_gives_the_same_state(
+    first: int,
+) -> None:
     """Applying the log from the start of any file gives the same state, once older files are
     purged.
     """
@@ -606,7 +608,7 @@ def test_a_gap_survives_a_restart_before_the_file() -> None:
     assert again.digest() == applied.state.digest()
 
 
-def test_the_file_before_an_accepted_gap_is_not_continued() -> None:
+def test_accepted_gtid_gap_requires_a_new_epoch_so_the_old_binlog_is_not_continued() -> None:
     """A session that was planned before the gap was known is ignored: its stream would cross the
     gap.
     """
@@ -620,7 +622,7 @@ def test_the_file_before_an_accepted_gap_is_not_continued() -> None:
     assert applied.state.accepted_gap == gtids("b:1-4"), "until a file begins"
 
 
-def test_an_invalid_gap_is_ignored() -> None:
+def test_accept_gap_is_ignored_for_stored_gtids_malformed_sets_or_an_empty_relay() -> None:
     """Transactions that are held, any gap in an empty relay, and a malformed set."""
     applied = held_whole()
     assert "missing" in applied.apply(gap("a:2")).reason
@@ -639,7 +641,7 @@ def test_second_different_cluster_key_command_is_refused() -> None:
     assert applied.state.cluster_key == ClusterKey(key_id="one")
 
 
-def test_only_the_first_certificate_with_the_next_number_is_accepted() -> None:
+def test_first_server_certificate_committed_with_the_next_serial_number_wins() -> None:
     """If two members each make one, the first in the log counts on every node, and is stored."""
     applied = Applied()
 
@@ -680,7 +682,7 @@ def test_latest_listener_config_and_attributes_are_kept_per_member() -> None:
     assert applied.state.members == {7: MemberAttributes(member_id=7, version="1")}
 
 
-def test_a_record_of_a_later_version_is_refused() -> None:
+def test_state_record_with_a_newer_format_version_raises_unknown_state_version_error() -> None:
     """The error says which version this program knows."""
     with pytest.raises(UnknownStateVersionError, match=f"knows version {STATE_VERSION}"):
         RelayState.from_record(StateRecord(version=STATE_VERSION + 1))
@@ -718,7 +720,9 @@ def test_state_version_is_at_least_the_command_version() -> None:
         "certificates of members",
     ],
 )
-def test_a_record_carries_the_version_that_it_requires(command: Command, version: int) -> None:
+def test_state_record_carries_the_minimum_format_version_needed_to_read_it(
+    command: Command, version: int
+) -> None:
     """A program of the previous version reads a state without anything new, and refuses others."""
     applied = Applied()
     applied.apply(command)
@@ -752,7 +756,7 @@ def test_state_with_a_partly_purged_binlog_has_a_version_older_programs_refuse(m
     assert applied.state.to_record().version == 1
 
 
-def test_a_session_resumes_by_position_behind_the_last_transaction() -> None:
+def test_resume_by_position_starts_at_the_last_stored_transaction_to_recheck_it() -> None:
     """The dump begins with the last stored transaction, which is read again and compared."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:6])
@@ -784,7 +788,7 @@ def test_an_empty_relay_or_a_new_epoch_resumes_by_gtid() -> None:
     assert point.executed == gtids("a:1-3")
 
 
-def test_a_file_that_repeats_stored_transactions_is_resumed_by_gtid() -> None:
+def test_binlog_that_overlaps_already_stored_transactions_is_resumed_by_gtid() -> None:
     """By position the source would send transactions that it skips when asked by GTID."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -835,7 +839,9 @@ def u32s(*numbers: int) -> bytes:
     ],
     ids=str,
 )
-def test_an_invalid_batch_is_ignored(change: dict[str, object]) -> None:
+def test_event_batch_with_invalid_metadata_is_rejected_without_changing_state(
+    change: dict[str, object],
+) -> None:
     """Any fault in a batch gives a reason and no exception, and changes nothing."""
     applied, file, packets, cutter = opened()
     meta, raw = cutter.cut(file, packets[:4])
@@ -935,7 +941,7 @@ def test_a_file_cannot_begin_inside_a_transaction() -> None:
     assert "open" in applied.batch(cutter, second, packets_of(second.events)).reason
 
 
-def test_an_event_over_several_batches_is_visible_when_it_is_whole() -> None:
+def test_event_split_across_batches_becomes_visible_only_when_complete() -> None:
     """A transaction with an event of more than 16 MiB, in batches of one packet."""
     applied, file, _, cutter = opened(0)
     file.transaction(1, sizes=[20 << 20])
@@ -951,7 +957,7 @@ def test_an_event_over_several_batches_is_visible_when_it_is_whole() -> None:
     assert applied.visible(1) == file.bytes()
 
 
-def test_a_new_session_inside_an_event_restarts_at_an_event_boundary() -> None:
+def test_new_receiver_session_discards_a_partially_received_event() -> None:
     """The rest of the old session's event is not waited for."""
     applied, file, _, cutter = opened(0)
     file.transaction(1, sizes=[20 << 20])
@@ -1315,7 +1321,7 @@ def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: i
 
 
 @pytest.mark.parametrize("keeps", [(True, False), (False, True)])
-def test_of_two_gaps_at_the_same_position_the_gap_that_drops_files_wins(
+def test_purging_gap_takes_precedence_over_a_file_keeping_gap_at_the_same_position(
     keeps: tuple[bool, ...],
 ) -> None:
     """It is for a source with another history, whose guard must hold."""

@@ -20,7 +20,7 @@ def names_of(used: Mapping[str, int]) -> list[str]:
     return [names.of(FileRow(ordinal=at, served_name=name)) for at, name in enumerate(used, 1)]
 
 
-def test_rising_names_keep_the_first_base_name_and_encode_the_epoch_in_the_number() -> None:
+def test_monotonic_binlog_names_keep_the_first_base_name_and_encode_the_source_epoch() -> None:
     used = {"a.000042": 1, "e2-a.000042": 2, "a.000043": 2, "b.000001": 4}
     assert names_of(used) == ["a.000042", "a.102000042", "a.102000043", "a.104000001"]
 
@@ -31,7 +31,7 @@ def test_rising_name_lookup_returns_no_ordinal_for_unknown_or_malformed_names() 
         assert names.ordinal(name) == 0
 
 
-def test_a_name_that_the_first_source_could_have_reached_is_ambiguous() -> None:
+def test_binlog_name_that_the_first_source_could_also_have_used_is_flagged_ambiguous() -> None:
     used = {"a.000002": 1, "a.000001": 2, "e2-a.000002": 2, "a.000003": 2, "b.000009": 3}
     files = [FileRow(ordinal=at, served_name=name) for at, name in enumerate(used, 1)]
     ambiguous = filter(rising_names(used).is_ambiguous, files)

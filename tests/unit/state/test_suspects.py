@@ -67,7 +67,7 @@ def test_restart_marks_a_server_suspect_unless_it_provably_lost_nothing(
     assert find_server_record(choice, "b").started == 200
 
 
-def test_restarted_server_stays_unexamined_until_its_shutdown_is_inspected(choice):
+def test_restarted_server_has_a_data_loss_warning_until_its_shutdown_is_known_clean(choice):
     note_sighting(choice, replace(REPLICA, lax_flushing=LAX, binlog="bin.1"))
     restarted = replace(REPLICA, started=200, binlog="bin.2")
     note_sighting(choice, restarted)
@@ -78,7 +78,7 @@ def test_restarted_server_stays_unexamined_until_its_shutdown_is_inspected(choic
     assert not suspects.describe_data_loss_risk(choice, "b")
 
 
-def test_an_orderly_restart_does_not_excuse_an_earlier_unexamined_one(choice):
+def test_clean_restart_does_not_clear_the_data_loss_risk_of_an_earlier_unchecked_restart(choice):
     for started, shutdown in ((100, None), (200, None), (300, None), (300, "last-orderly")):
         seen = replace(REPLICA, lax_flushing=LAX, started=started, shutdown=shutdown)
         note_sighting(choice, seen)
@@ -102,13 +102,13 @@ def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choi
     assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
 
 
-def test_a_server_that_is_not_a_candidate_is_not_used_as_a_reference(choice):
+def test_data_mismatch_against_a_non_promotable_server_does_not_mark_a_replica_suspect(choice):
     edit(choice, instances_of(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
     assert not get_suspect_reason(choice, "b")
 
 
-def test_a_suspect_mark_survives_its_cause_an_address_change_and_a_failover(choice):
+def test_suspect_flag_persists_across_restart_address_change_and_failover_until_reseed(choice):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
     remove(choice, "b:1")
@@ -126,7 +126,7 @@ def test_replication_filter_on_the_source_does_not_mark_the_source_suspect(choic
     assert not get_suspect_reason(choice, "a")
 
 
-def test_adding_a_wiped_server_again_does_not_clear_its_mark(choice):
+def test_re_adding_a_server_that_lost_its_data_does_not_clear_its_suspect_flag(choice):
     edit(choice, instances_of(choice, None)[0], {"is_wiped": True})
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON, (
         "as version 0.4.0 has stored it"
@@ -136,7 +136,7 @@ def test_adding_a_wiped_server_again_does_not_clear_its_mark(choice):
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON
 
 
-def test_a_recovered_server_is_suspect_until_it_is_the_source_and_then_the_others_are(choice):
+def test_failover_to_a_recovered_server_moves_the_suspect_flag_to_the_other_servers(choice):
     before = record_restored_server(choice, "b", MISTAKE)
     assert get_suspect_reason(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
     after = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
@@ -145,7 +145,7 @@ def test_a_recovered_server_is_suspect_until_it_is_the_source_and_then_the_other
     assert [bool(get_suspect_reason(after, each)) for each in "bc"] == [False, True]
 
 
-def test_a_complete_comparison_clears_the_mark_and_records_the_time(choice):
+def test_successful_data_verification_clears_the_suspect_flag_and_records_the_time(choice):
     choice.filtered.add(server_uuid="b", user="cdc")
     suspects.mark(choice, "b", "it has crashed")
     assert "no longer suspect" in verify(choice)
@@ -173,7 +173,7 @@ def test_data_difference_marks_the_replica_suspect_rather_than_the_source(choice
     assert not get_suspect_reason(choice, "c")
 
 
-def test_a_suspect_source_stays_read_only_until_it_was_seen_in_use(choice):
+def test_crashed_non_durable_source_stays_read_only_until_it_is_seen_in_use_again(choice):
     source = ServerObservation(identity="a", address="a:1", started=100, lax_flushing=LAX)
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))

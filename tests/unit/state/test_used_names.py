@@ -47,7 +47,7 @@ def test_runs_answer_like_a_list_of_all_names(
         assert resumed.runs == used.runs, "a member that began at a snapshot has the same runs"
 
 
-def test_purged_files_of_the_epoch_are_known_by_the_sources_names() -> None:
+def test_purged_binlogs_of_the_current_epoch_are_looked_up_by_their_source_file_names() -> None:
     used = UsedBinlogNames([("b.1", 1), ("b.2", 1), ("e2-b.2", 2), ("b.3", 2), ("b.4", 2)])
     files = EpochFiles(used, 2, {"b.4": 77})
     used.add("b.5", 2)
@@ -144,7 +144,7 @@ def test_the_size_of_the_state_does_not_depend_on_the_number_of_files(
     assert relay.state.find_file_by_name(relay.state.rising_names.of(newest)) is newest
 
 
-def test_names_are_listed_for_older_members_until_the_command_packs_them() -> None:
+def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is_applied() -> None:
     """Older members hash the list, so its form must change at the same index on all members."""
     relay = AgingRelay()
     relay.fail_over(0, range(1, 1151), only_names=True)

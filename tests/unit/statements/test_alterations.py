@@ -71,7 +71,7 @@ def test_a_current_timestamp_default_is_marked_as_the_statement_time(default: st
     assert (spec.default, spec.is_stamped, spec.after) == (None, True, "")
 
 
-def test_sql_mode_decides_types_and_defaults() -> None:
+def test_sql_mode_affects_the_parsed_column_type_and_default() -> None:
     assert [added("REAL", mode).type for mode in (0, REAL_AS_FLOAT)] == ["double", "float"]
     assert added("CHAR DEFAULT ''").default == "''"
     assert added("CHAR DEFAULT ''", EMPTY_STRING_IS_NULL).default is None
@@ -82,11 +82,11 @@ def test_table_options_and_partitioning_after_the_columns_are_parsed() -> None:
     assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").charset == "latin1"
 
 
-def test_changed_defaults_are_listed() -> None:
+def test_alter_table_parser_lists_columns_whose_default_is_set_or_dropped() -> None:
     clauses = "ALTER A SET DEFAULT 1, ALTER COLUMN b DROP DEFAULT, ALTER c SET INVISIBLE"
     assert read(f"ALTER TABLE t {clauses}, ALTER INDEX d VISIBLE").defaults == {"a", "b"}
 
 
-def test_a_size_of_thousands_of_digits_is_unreadable_unless_they_are_leading_zeros() -> None:
+def test_column_length_with_thousands_of_digits_is_unparsable_unless_zero_padded() -> None:
     assert read(f"ALTER TABLE t ADD x CHAR({'9' * 5000})").doubt
     assert added(f"CHAR({'0' * 5000}7)").sizes == [7]

@@ -67,7 +67,7 @@ def test_each_statement_is_classified_by_its_effect(text: str, effect: Effect) -
     assert read_statement(text, "shop").effect is effect
 
 
-def test_an_unreadable_statement_may_do_anything() -> None:
+def test_unparsable_statement_is_assumed_to_alter_any_table() -> None:
     statement = read_statement("ALTER TABLE other.u COMMENT 'cut off", "")
     assert statement.may_alter(T)
     assert statement.may_drop_constraint

@@ -117,7 +117,7 @@ def test_entries_round_trip_in_every_form(lives, kinds):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_size_limit_counts_decoded_bytes_not_stored_bytes(logs, form):
+def test_log_read_size_limit_counts_uncompressed_bytes_not_stored_bytes(logs, form):
     """A read is cut at the same entry from the disk as from memory, whatever the form."""
     store = logs.open(segment_bytes=64 << 10, at_rest=form)
     made = [entry(index, bytes([index]) * (700 * index)) for index in range(1, 6)]
@@ -207,7 +207,7 @@ def test_a_change_of_encoding_waits_for_space_for_a_new_segment(logs, before, af
     assert [each.data for each in store.read(1, 3, NO_LIMIT)] == [b"kept", b"waits"]
 
 
-def test_a_rolled_back_write_is_counted_only_once(logs):
+def test_retried_write_after_enospc_is_counted_once_in_compression_statistics(logs):
     """In what the status tells of the saving."""
     store = logs.open(**OPENING, at_rest=BOTH)
     append(store, entry(1, TEXT))
@@ -354,7 +354,7 @@ def test_an_encoded_segment_has_a_version_that_older_programs_refuse(logs):
         logs.open(**OPENING)
 
 
-def test_the_status_reports_encoding_saved_bytes_and_segments(logs):
+def test_at_rest_status_reports_compressed_bytes_and_encrypted_segment_counts(logs):
     """Bytes before and behind, processor time, and how much of what is held has the form."""
     store = logs.open(**OPENING)
     append(store, entry(1, TEXT))

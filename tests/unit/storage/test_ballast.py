@@ -18,7 +18,7 @@ PATH = Path("/data/ballast")
 SIZE = 1000
 
 
-def test_the_ballast_file_is_allocated_only_if_there_is_space_and_can_be_released():
+def test_emergency_disk_space_file_is_allocated_only_if_it_fits_and_can_be_released():
     """Only where there is room for it and a little more."""
     disk = SimulatedDisk(capacity=1200)
     ballast = Ballast(PATH, SIZE, files=disk)
@@ -70,7 +70,9 @@ def ballast(tmp_path):
     return made
 
 
-def test_a_write_on_a_full_disk_succeeds_after_the_ballast_is_released(tmp_path, ballast):
+def test_database_write_on_a_full_disk_succeeds_after_emergency_space_is_released(
+    tmp_path, ballast
+):
     """The database is opened again, has what it had, and takes the same write once."""
     database = FullOnce(tmp_path / "state", ballast=ballast)
     store = StateStore(database)

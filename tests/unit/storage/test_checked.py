@@ -42,7 +42,7 @@ def test_it_forgets_rather_than_grows(steps: list[tuple[str, int, int]], most: i
         assert {each for each in range(80) if each in checked} <= expected
 
 
-def test_the_shortest_checked_range_is_evicted_first() -> None:
+def test_verified_range_cache_evicts_the_shortest_range_first() -> None:
     """Which costs least to look at again."""
     checked = VerifiedEntryRanges(2)
     checked.add(1, 11)

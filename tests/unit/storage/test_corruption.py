@@ -164,7 +164,7 @@ def test_damage_before_a_sync_mark_is_reported_as_corruption(logs, how):
         assert "kingbus member replace" in raised.value.hint
 
 
-def test_every_write_marks_the_previous_write_as_durable(logs):
+def test_corruption_in_any_write_but_the_last_is_not_mistaken_for_a_torn_tail(logs):
     """Without any idleness too, only the newest write can be taken for unfinished."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -178,7 +178,7 @@ def test_every_write_marks_the_previous_write_as_durable(logs):
         logs.open(segment_bytes=8192)
 
 
-def test_a_write_does_not_mark_unsynced_data_as_durable(logs):
+def test_corruption_in_unsynced_writes_is_treated_as_a_torn_tail(logs):
     """Of two writes without a sync the disk may have lost the first: that is a tail, no damage."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -230,7 +230,7 @@ def test_damage_in_a_closed_segment_fails_only_reads_of_the_damaged_entry(logs):
         store.read(4, 7, NO_LIMIT)
 
 
-def test_a_damaged_index_is_rebuilt(logs):
+def test_corrupt_segment_index_is_rebuilt_by_scanning_the_segment(logs):
     """The index of a closed segment is only a help: without it the segment is read once."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):
@@ -246,7 +246,7 @@ def test_a_damaged_index_is_rebuilt(logs):
     assert [store.term(index) for index in range(1, 20)] == list(range(1, 20))
 
 
-def test_an_index_is_not_rebuilt_from_damaged_entries(logs):
+def test_segment_index_rebuild_fails_if_the_entries_are_corrupt_too(logs):
     """When the records do not reach to where the next segment says, nothing is guessed."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):

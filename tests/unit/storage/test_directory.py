@@ -92,7 +92,7 @@ def test_data_directory_locked_by_another_process_cannot_be_opened(tmp_path):
     DataDirectory.open_or_create(tmp_path).close()
 
 
-def test_a_directory_has_a_log_only_after_something_was_written(tmp_path):
+def test_has_log_is_false_until_the_first_raft_log_write(tmp_path):
     """An empty log is no log: a member that never wrote may still start or join."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         assert not directory.has_log
@@ -149,7 +149,7 @@ def test_corrupted_durable_first_write_is_not_treated_as_a_torn_write(tmp_path):
             discard_torn(directory.log_path)
 
 
-def test_a_long_log_is_detected_without_being_read(tmp_path):
+def test_has_log_detects_a_multi_segment_log_without_reading_the_segments(tmp_path):
     """More than one segment is enough."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -241,7 +241,7 @@ def test_unusable_data_directory_path_raises_storage_error(tmp_path):
         DataDirectory.open_or_create(tmp_path / "file" / "d")
 
 
-def test_the_identity_after_a_recovery_survives_reopening(tmp_path):
+def test_cluster_identity_replaced_by_a_forced_recovery_survives_reopening(tmp_path):
     """With the clusters that it was before; replicas are served under the first of them."""
     later = replace(IDENTITY, cluster_id=7, origin_id=5, former_ids=(5, 6))
     with DataDirectory.open_or_create(tmp_path) as directory:

@@ -162,7 +162,7 @@ def test_the_pool_raises_instead_of_opening_a_file_when_opening_is_not_allowed(t
     pool.close()
 
 
-def test_cached_data_is_read_without_blocking(tmp_path):
+def test_pread_if_cached_returns_all_requested_bytes_or_none(tmp_path):
     """The same bytes, or none where the system cannot tell; never fewer than were asked for."""
     path = tmp_path / "file"
     path.write_bytes(b"some data")

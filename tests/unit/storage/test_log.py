@@ -106,7 +106,7 @@ def test_entry_cache_is_bounded_and_serves_recent_entries_without_disk_reads(log
     assert logs.disk.counts["pread"] == 0
 
 
-def test_opening_reads_only_the_last_segment(logs):
+def test_opening_the_log_reads_only_the_headers_of_closed_segments(logs):
     """Of closed segments only the headers are read, however many there are."""
     store = logs.open(segment_bytes=64 << 10)
     for index in range(1, 600):
@@ -124,7 +124,7 @@ def test_opening_reads_only_the_last_segment(logs):
     assert logs.disk.counts["bytes read"] <= (64 << 10) * 2 + closed * 200
 
 
-def test_one_entry_of_a_closed_segment_takes_few_reads(logs):
+def test_reading_one_entry_from_a_closed_segment_does_not_scan_the_segment(logs):
     """The index at a segment's end leads to any entry, without a scan of the segment."""
     store = logs.open(segment_bytes=1 << 20, cache_bytes=0)
     for first in range(1, 20_001, 100):
@@ -206,7 +206,7 @@ def test_the_same_hard_state_is_not_written_again(logs):
     assert logs.disk.counts["fdatasync"] == 0
 
 
-def test_without_must_sync_nothing_is_synced(logs):
+def test_write_without_must_sync_does_not_call_fdatasync(logs):
     """A new commit index alone may be lost, so it need not wait for the disk."""
     store = logs.open()
     append(store, entry(1), hard_state=commit(0))
@@ -302,7 +302,7 @@ def test_reading_an_externally_deleted_segment_raises_corruption_error(logs):
         store.read(1, 10, NO_LIMIT)
 
 
-def test_a_snapshot_replaces_the_log(logs):
+def test_installing_a_snapshot_discards_the_log_and_resets_its_first_index(logs):
     """After installing one the log begins behind it, with its configuration and a fit commit."""
     store = logs.open()
     append(store, entry(1, b"old"), entry(2, b"old"), hard_state=commit(1))
@@ -381,7 +381,7 @@ def test_snapshot_is_unavailable_until_a_snapshot_source_is_set(logs):
 # Failures of the disk
 
 
-def test_a_failed_sync_is_fatal(logs):
+def test_fdatasync_failure_is_fatal_and_blocks_all_later_log_writes(logs):
     """It is never tried again, and no later write is taken."""
     store = logs.open()
     logs.disk.errors["fdatasync"] = errno.EIO
@@ -400,7 +400,7 @@ def test_a_failed_sync_is_fatal(logs):
 
 
 @pytest.mark.parametrize("starts", [1, 2])
-def test_data_of_a_failed_sync_is_written_again(logs, starts):
+def test_restart_after_a_failed_fdatasync_rewrites_the_unsynced_data(logs, starts):
     """A start takes nothing for durable that only the page cache has; nor does one behind a start
     whose own sync failed."""
     store = logs.open()
@@ -487,7 +487,7 @@ def test_a_write_that_runs_out_of_space_inside_a_segment_is_rolled_back(logs, nu
     assert store.initial_state()[0].term == 2
 
 
-def test_a_sync_that_runs_out_of_space_is_fatal(logs):
+def test_enospc_during_fdatasync_is_fatal_and_not_retried(logs):
     """The pages may be gone: it is not tried again."""
     store = logs.open()
     logs.disk.errors["fdatasync"] = errno.ENOSPC
@@ -512,7 +512,7 @@ def test_purge_on_a_full_disk_raises_and_succeeds_once_space_is_free(logs):
     assert store.first_index() == 6
 
 
-def test_no_space_for_the_next_segment_only_marks_the_log_as_full(logs):
+def test_failing_to_preallocate_the_next_segment_marks_the_log_full_but_is_not_fatal(logs):
     """The log goes on in the room it has, says that it is full, and recovers when there is room."""
     logs.disk.capacity = 11_000
     store = logs.open(reserve_bytes=1 << 20)
@@ -558,7 +558,7 @@ def test_has_room_turns_false_near_the_disk_reserve_and_true_after_a_purge(logs)
     assert store.has_room(0)
 
 
-def test_the_logs_disk_usage_stays_within_its_share(logs):
+def test_raft_log_disk_usage_stays_within_its_quota(logs):
     """Index and what is under way counted in, as long as it is written only while there is room."""
     reserve, index_bytes, pending = 20 * 4096, 3 * 4096, 1000
     store = logs.open(segment_bytes=4096, reserve_bytes=reserve, index_bytes=index_bytes)
@@ -658,7 +658,7 @@ def test_a_gap_in_entry_indexes_violates_an_invariant(logs):
 # Records of an earlier life
 
 
-def test_opening_clears_the_bytes_after_the_end_of_the_log(logs):
+def test_opening_the_log_zeroes_the_bytes_of_a_torn_tail(logs):
     """The bytes of a cut tail are gone before anything is appended."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"one"))
@@ -676,7 +676,7 @@ def test_opening_clears_the_bytes_after_the_end_of_the_log(logs):
     assert store.last_index() == 1
 
 
-def test_a_stale_record_after_a_new_record_is_ignored(logs):
+def test_leftover_record_from_before_a_crash_is_not_revived_by_a_later_append(logs):
     """It verifies by itself and its index fits, but it does not follow the record before it."""
     store = logs.open(segment_bytes=8192)
     path = logs.segment_paths()[0]
@@ -837,7 +837,7 @@ def _data_of(logs, stored):
         return logs.disk.pread(fd, length, offset)
 
 
-def test_entries_lie_at_their_reported_offsets(logs):
+def test_reported_file_offset_of_each_entry_points_to_its_data(logs):
     """Over segments, until it is given up, and also what was written in place of something."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 30):
@@ -855,7 +855,7 @@ def test_entries_lie_at_their_reported_offsets(logs):
 
 
 @pytest.mark.parametrize("cached", [True, False])
-def test_unchecked_entries_have_no_reported_offset(logs, cached):
+def test_entry_has_no_file_offset_until_its_checksum_has_been_verified(logs, cached):
     """After a start, until it is read; in a snapshot's place everything begins anew."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 30):
@@ -897,7 +897,7 @@ def test_a_removed_segment_stays_readable_while_it_is_open(logs):
         pass
 
 
-def test_a_different_record_at_the_expected_offset_is_detected(logs):
+def test_opening_an_entry_by_offset_detects_a_different_record_at_that_offset(logs):
     """Before anything of it is handed out: a wrong index, no entry, no record, nothing."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 4):

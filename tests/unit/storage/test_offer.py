@@ -34,7 +34,7 @@ OFFER = Offer(
 )
 
 
-def test_offer_round_trips_through_encode_and_decode() -> None:
+def test_log_copy_offer_round_trips_through_encode_and_decode() -> None:
     assert Offer.decode(OFFER.encode()) == OFFER
 
 

@@ -103,7 +103,7 @@ def test_any_entries_come_back(seed, before, after):
         store = logs.open(at_rest=after, keys=KEYS)
 
 
-def test_packing_saves_the_per_entry_overhead(logs):
+def test_segment_packing_reduces_disk_usage_by_removing_per_entry_overhead(logs):
     """The reserve sees that, also after a start."""
     entries = [command(index, tail=Random(index).randbytes(400)) for index in range(1, 120)]
     store = written(logs, entries, segment_bytes=64 << 10)
@@ -167,7 +167,7 @@ def test_span_index_records_are_encrypted_like_new_log_entries():
     assert open_note(note[:-1], KEYS) is open_note(note[:10], KEYS) is None
 
 
-def test_a_reader_can_keep_using_the_old_file_after_packing(logs):
+def test_reader_of_a_segment_opened_before_packing_still_reads_correct_data(logs):
     """The file is closed when its last reader lets go."""
     store = written(logs)
     old = logs.disk.names_now[logs.segment_paths()[0]]
@@ -217,7 +217,7 @@ def test_a_segment_purged_during_packing_is_not_recreated(logs, steps, event):
     assert (len(logs.segment_paths()), has_copy(logs)) == (1, False)
 
 
-def test_entries_after_a_packed_segment_can_be_replaced(logs):
+def test_uncommitted_entries_after_a_packed_segment_can_still_be_overwritten(logs):
     store = logs.open()
     append(store, *(command(index) for index in range(1, 100)))
     stop = store.segment_sizes()[0][1]
@@ -262,7 +262,7 @@ def test_a_disk_error_during_packing_loses_no_data(logs, call):
     assert not has_copy(logs)
 
 
-def test_packing_yields_disk_space_to_the_log(logs):
+def test_segment_packing_pauses_and_frees_its_temporary_file_when_disk_space_is_low(logs):
     """It does not begin without room, waits for room in the reserve, and gives back what it has."""
     store = written(logs)
     job, disk = packing(store), logs.disk

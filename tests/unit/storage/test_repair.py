@@ -102,7 +102,7 @@ class Member(Logs):
         store.close()
 
 
-def test_an_intact_log_is_not_modified():
+def test_repair_of_an_intact_log_writes_nothing_and_contacts_no_peer():
     """Nothing is asked for and nothing is written."""
     member = Member()
     before = member.images()
@@ -331,7 +331,7 @@ def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number)
             assert not any(e.data and e.data in member.data(path) for e in member.peer.values())
 
 
-def test_a_rewrite_in_a_full_reserve_uses_the_space_of_the_next_segment():
+def test_segment_repair_at_full_disk_quota_reuses_the_preallocated_segments_space():
     member = Member(seed=1)
     store = member.open(segment_bytes=SEGMENT_BYTES)
     for index in range(member.says.last + 1, member.says.last + 9):
@@ -358,7 +358,7 @@ def test_a_rewrite_in_a_full_reserve_uses_the_space_of_the_next_segment():
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_indexes_and_marks_are_repaired_in_any_encoding(form):
+def test_segment_indexes_and_sync_marks_are_repaired_locally_in_every_encoding(form):
     """The index of a closed segment, and a mark of the last one: byte for byte, without a peer."""
     member = Member(form=form)
     sound = member.images()
@@ -375,7 +375,7 @@ def test_indexes_and_marks_are_repaired_in_any_encoding(form):
 
 
 @pytest.mark.parametrize("kind", [RecordKind.ENTRY, RecordKind.LOG_START])
-def test_damage_in_the_last_segment_is_handled_after_a_purge(kind):
+def test_repair_handles_corruption_in_the_last_segment_after_a_purge(kind):
     """What was purged is said there, perhaps behind the damage, perhaps in the damaged place."""
     member = Member(close=False)
     store = member.open(segment_bytes=SEGMENT_BYTES)
@@ -398,7 +398,7 @@ def test_damage_in_the_last_segment_is_handled_after_a_purge(kind):
 
 
 @pytest.mark.parametrize("is_closed", [False, True])
-def test_a_repair_that_was_not_synced_is_done_again(is_closed):
+def test_segment_repair_is_redone_if_its_fsync_failed(is_closed):
     """What a failed sync left in memory does not count as repaired."""
     member = Member()
     path = member.segment_paths()[0 if is_closed else -1]

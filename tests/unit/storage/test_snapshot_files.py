@@ -36,7 +36,7 @@ def database(tmp_path):
     opened.close()
 
 
-def test_snapshots_round_trip():
+def test_snapshot_data_round_trips_and_invalid_data_raises():
     """Membership and state; anything else is refused, also of a later version."""
     assert unpack_snapshot(SNAPSHOT) == (MEMBERS, STATE.SerializeToString())
     for data in (b"\xff\xff", b"", b"\x08\x02"):
@@ -44,7 +44,7 @@ def test_snapshots_round_trip():
             unpack_snapshot(Snapshot(5, 1, ConfState(), data))
 
 
-def test_without_an_interrupted_install_neither_log_nor_database_changes(logs, directory, database):
+def test_snapshot_recovery_changes_nothing_if_no_install_was_interrupted(logs, directory, database):
     """Without a mark neither log nor database changes."""
     store = logs.open()
     append(store, entry(1), hard_state=VOTE.__class__(7, 2, 1))

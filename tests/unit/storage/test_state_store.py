@@ -45,7 +45,7 @@ def indexes(found):
     return [index for index, _ in found]
 
 
-def test_a_new_store_is_empty(store):
+def test_new_state_store_has_no_applied_index_checkpoint_members_or_rows(store):
     """Nothing applied, nothing known."""
     assert store.applied() == 0
     assert store.checkpoint() is None
@@ -208,7 +208,7 @@ def fill(store):
     )
 
 
-def test_a_files_start_state_is_deleted_with_the_file(store):
+def test_state_saved_at_a_binlogs_start_is_deleted_when_the_binlog_is_purged(store):
     """Kept by ordinal, until the file is purged."""
     fill(store)
     assert store.start(0, 2) == RelayState(index=6)
@@ -271,7 +271,7 @@ def after_a_crash(store, tmp_path):
         shutil.rmtree(tmp_path / "copy")
 
 
-def test_deferred_rows_are_written_before_anything_depends_on_them(store, tmp_path):
+def test_buffered_index_rows_are_flushed_before_any_read_sync_or_close(store, tmp_path):
     snapshot = Snapshot(index=90, term=4, conf_state=ConfState())
     uses = [
         store.write_deferred,
@@ -290,7 +290,7 @@ def test_deferred_rows_are_written_before_anything_depends_on_them(store, tmp_pa
         assert after_a_crash(store, tmp_path) == ((index, 3), list(range(1, index + 1)))
 
 
-def test_a_later_write_wins_over_deferred_rows(store):
+def test_later_delete_or_snapshot_install_overrides_buffered_index_rows(store):
     defer(store, 1, 2, 3)
     store.write(StateWrite(applied=4, term=5, deleted_batches=range(2, 4)))
     assert (store.applied_with_term(), indexes(store.batch_rows(0, 0, 9))) == ((4, 5), [1])
@@ -300,12 +300,12 @@ def test_a_later_write_wins_over_deferred_rows(store):
     assert (store.applied_with_term(), store.batch_rows(0, 0, 9)) == ((90, 6), [])
 
 
-def test_the_number_of_deferred_rows_is_limited(store, tmp_path):
+def test_buffered_index_rows_are_flushed_when_the_buffer_limit_is_reached(store, tmp_path):
     defer(store, *range(1, DEFERRED_ROWS_MAX + 2))
     assert after_a_crash(store, tmp_path)[0] == (DEFERRED_ROWS_MAX, 3)
 
 
-def test_a_reader_in_a_thread_finds_each_row_that_was_deferred_before(store):
+def test_reader_threads_see_all_previously_buffered_index_rows(store):
     with ThreadPoolExecutor(4) as threads:
         reads = []
         for index in range(1, 500):

@@ -123,7 +123,7 @@ def test_zero_filling_stops_during_large_writes_and_resumes_with_small_writes(st
     assert logs.disk.counts["zeros"] > 0
 
 
-def test_small_writes_that_share_one_sync_count_as_a_large_write():
+def test_zero_filling_is_skipped_when_many_small_writes_share_one_sync():
     logs = new_logs()
     store = logs.open(segment_bytes=LARGE_SEGMENT_BYTES)
     for index in range(1, 101):
@@ -168,7 +168,7 @@ def test_out_of_space_during_zero_filling_does_not_fail_the_append(steady, numbe
 
 
 @both_paths
-def test_zeros_take_no_space_in_a_segment_that_could_not_be_preallocated(steady):
+def test_zero_filling_is_skipped_if_segment_preallocation_failed(steady):
     logs = new_logs()
     logs.open(segment_bytes=1 << 16).close()
     logs.disk.errors["allocate"] = errno.ENOSPC
@@ -190,7 +190,7 @@ def test_io_error_during_zero_filling_is_fatal(steady):
 @both_paths
 @pytest.mark.parametrize("keep", [0.0, 0.5, 1.0])
 @pytest.mark.parametrize("form", FORMS)
-def test_a_power_loss_at_any_call_keeps_every_synced_entry(steady, keep, form):
+def test_power_loss_at_any_system_call_keeps_every_synced_entry(steady, keep, form):
     for operations in count():
         logs, written = new_logs(seed=operations), []
         store = logs.open(at_rest=form)
@@ -208,7 +208,7 @@ def test_a_power_loss_at_any_call_keeps_every_synced_entry(steady, keep, form):
 
 
 @both_paths
-def test_zeros_are_not_reported_as_a_torn_tail(steady):
+def test_zero_filled_space_is_not_reported_as_a_torn_write_after_power_loss(steady):
     logs = new_logs()
     write(logs.open(), 100, steady=steady)
     assert logs.disk.counts["zeros"] > 0

@@ -134,7 +134,7 @@ def test_messages_survive_the_wire_however_it_is_cut(sent, pieces):
             assert type(entry.data) is bytes
 
 
-def test_large_frames_pass_and_the_buffer_shrinks_again():
+def test_frame_decoder_handles_a_17_mib_frame_and_then_shrinks_its_buffer():
     """A frame of many MiB passes in small pieces; afterwards its buffer is given back."""
     message = Message(MessageType.APP, 1, 2, entries=[Entry(1, 1, data=b"x" * (17 << 20))])
     data = b"".join(encode_message(message))

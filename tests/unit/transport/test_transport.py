@@ -183,7 +183,7 @@ async def test_full_send_queue_drops_messages_and_reports_the_peer_unreachable()
         assert a.events.unreachable.count(idb) == a.transport.facts(idb).dropped
 
 
-async def test_an_unreachable_member_is_reported():
+async def test_failed_send_reports_the_peer_as_unreachable_and_later_sends_recover():
     """What cannot be sent is reported, a snapshot with its fate; later messages arrive again."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -203,7 +203,7 @@ async def test_an_unreachable_member_is_reported():
         assert set(a.events.unreachable) == {idb}
 
 
-async def test_a_dead_process_is_distinguished_from_a_silent_one():
+async def test_peer_is_down_only_when_it_refuses_connections_and_has_none_open():
     """It is down once nobody listens there and none of its connections is left."""
 
     async def refused(url, **_):
@@ -235,7 +235,7 @@ async def test_sending_a_snapshot_does_not_yet_report_success_or_failure():
         await eventually(lambda: idb in a.events.unreachable)
 
 
-async def test_a_snapshot_for_an_unknown_member_is_reported_lost():
+async def test_snapshot_sent_to_an_unknown_member_is_reported_as_failed():
     """No message to an unknown member is an error; a snapshot's fate is told even then."""
     async with members("a", "b") as (cluster, a, _):
         ida = cluster.named("a").id
@@ -311,7 +311,7 @@ def hello_of(cluster, from_, to, /, **changes):
         ({"lane": "call", "receiver": 5}, Refusal.RECEIVER),
     ],
 )
-async def test_a_wrong_hello_is_refused_with_a_reason(changes, code):
+async def test_mismatched_peer_handshake_is_refused_with_a_code_and_a_reason(changes, code):
     """Over a real connection each mismatch is refused with its own code and a sentence."""
     async with members("a", "b") as (cluster, a, _):
         connection = await dial(a.url, timeout_seconds=1)
@@ -323,7 +323,7 @@ async def test_a_wrong_hello_is_refused_with_a_reason(changes, code):
         assert len(str(caught.value)) > 30
 
 
-async def test_a_removed_member_is_notified():
+async def test_removed_member_is_disconnected_and_told_of_its_removal():
     """Its connections are cut, its next hello is refused, and its node is told who said so."""
     async with members("a", "b") as (cluster, a, b):
         idb = cluster.named("b").id
@@ -337,7 +337,7 @@ async def test_a_removed_member_is_notified():
         assert a.transport.facts(idb) is None
 
 
-async def test_a_lagging_member_accepts_a_member_from_a_newer_configuration():
+async def test_member_accepts_an_unknown_peer_whose_handshake_shows_a_newer_membership():
     """Who was added since, as its hello proves, is heard and answered although unknown here."""
     async with members("a", "b") as (cluster, a, b):
         # a does not know b yet: it goes by an older membership, of itself alone.
@@ -358,7 +358,7 @@ async def test_a_lagging_member_accepts_a_member_from_a_newer_configuration():
         assert a.transport.facts(idb) is None
 
 
-def test_a_removal_is_disclosed_only_within_the_cluster():
+def test_removed_member_id_from_another_cluster_gets_a_cluster_mismatch_error():
     """A removed id of another cluster hears of the mismatch, not that it was removed."""
     cluster = Cluster(cluster_id=7, index=5, removed=frozenset({9}))
     hello = peer_pb2.Hello(protocol=PROTOCOL, cluster_id=8, sender=9, receiver=1, lane="urgent")
@@ -368,7 +368,7 @@ def test_a_removal_is_disclosed_only_within_the_cluster():
     assert judge(hello, member_id=1, cluster=cluster).code == Refusal.REMOVED
 
 
-async def test_members_that_dial_a_new_member_cause_no_warning(caplog):
+async def test_connections_to_a_node_that_has_not_yet_joined_log_no_warning(caplog):
     """They know it before it knows them: every join begins like this."""
     newcomer = Transport(
         member_id=7, cluster=Cluster(cluster_id=0), random=random.Random(7), timings=TIMINGS
@@ -456,7 +456,7 @@ async def test_a_member_that_forges_messages_is_disconnected(forged):
         assert not a.events.messages
 
 
-async def test_a_read_forwarded_by_a_former_leader_does_not_end_the_connection():
+async def test_read_index_forwarded_by_a_former_leader_does_not_close_the_peer_connection():
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
         b.transport.send([Message(MessageType.READ_INDEX, ida, from_=each) for each in (7, idb)])
@@ -553,7 +553,7 @@ async def test_concurrent_calls_reuse_a_limited_number_of_connections():
         assert not a.transport._kept
 
 
-async def test_a_member_of_an_earlier_version_serves_one_call_per_connection(monkeypatch):
+async def test_rpc_to_an_older_member_opens_a_new_connection_for_each_call(monkeypatch):
     """It closes the connection then, and does not say that it takes more."""
     monkeypatch.setattr(Verdict, "takes_calls", False)
     async with members("a", "b") as (cluster, a, b):
@@ -564,7 +564,7 @@ async def test_a_member_of_an_earlier_version_serves_one_call_per_connection(mon
         assert len(dialled) == 2
 
 
-async def test_a_reused_connection_does_not_keep_revoked_rights():
+async def test_removed_member_cannot_make_rpcs_over_a_pooled_connection():
     """Who was removed since its last call is told so."""
     async with members("a", "b") as (cluster, a, b):
         b.transport.register("echo", echo)
@@ -597,7 +597,7 @@ async def test_a_reused_connection_is_closed_when_certificates_become_required()
         assert not a.transport._kept
 
 
-async def test_a_non_member_is_answered_while_certificates_become_required():
+async def test_rpc_from_a_non_member_succeeds_while_peer_tls_is_being_switched_on():
     """A node that joins has no certificate yet."""
     async with members("a") as (_, a):
         a.transport.register("echo", echo, strangers=True)
@@ -621,7 +621,7 @@ async def test_pooled_rpc_connection_is_closed_when_the_peer_stops():
         await eventually(lambda: not a.transport._kept)
 
 
-async def test_a_caller_that_cancels_causes_no_warning(caplog):
+async def test_rpc_cancelled_by_the_caller_logs_no_warning_on_the_server(caplog):
     """A busy member may take longer than the caller waits."""
     caplog.set_level(logging.DEBUG)
     async with members("a", "b") as (cluster, a, _):
@@ -696,7 +696,7 @@ def test_coalescing_drops_only_superseded_append_acknowledgements():
     assert coalesce(messages) == messages[1:]
 
 
-def test_a_lane_queue_counts_messages_and_bytes():
+def test_send_queue_enforces_its_message_count_and_byte_limits():
     """It refuses what exceeds either limit, but always takes one; taking frees what it counted."""
     queue = LaneQueue(bytes_max=10_000, messages_max=3)
     assert queue.push(append(1, 2, 50_000))
@@ -716,7 +716,7 @@ def test_appends_and_snapshots_share_a_lane_and_other_messages_are_urgent():
     assert lane_of(Message(MessageType.APP_RESP)) is Lane.URGENT
 
 
-async def test_a_member_that_moves_is_dialled_at_its_new_address():
+async def test_peer_with_an_updated_url_is_reconnected_at_the_new_address():
     """After an update of its URL: over the connection that stands, and behind it at the new one."""
     async with members("a", "b", "c") as (cluster, a, b, c):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -750,7 +750,7 @@ async def test_member_with_a_new_peer_url_stays_reachable_at_the_old_url_until_r
         assert (await a.transport.call(idb, "echo", b"here")).status == 200
 
 
-async def test_a_member_with_two_addresses_is_reported_once_for_each_address(caplog):
+async def test_unreachable_member_with_two_urls_is_logged_once_per_url(caplog):
     """However often both are tried in turn."""
     async with members("a", "b") as (cluster, a, b):
         idb, reasons = cluster.named("b").id, []
@@ -771,7 +771,7 @@ def at_addresses(cluster, side, *urls):
     side.transport.set_cluster(replace(cluster, index=1, members=(cluster.named("a"), b)))
 
 
-async def test_a_member_is_down_once_all_its_addresses_refuse():
+async def test_peer_is_reported_down_only_when_all_its_urls_refuse_connections():
     """One of them may always refuse, as the new one of a member that has not moved yet."""
     errors = {
         "http://b:1": PeerUnreachableError("refused", is_down=True),
@@ -817,7 +817,9 @@ async def test_stopped_peer_is_reported_down_by_either_lane():
 
 @pytest.mark.parametrize("repeatable", [False, True])
 @pytest.mark.parametrize("second", ["refuses", "answers"])
-async def test_a_sent_call_still_counts_as_sent_when_the_next_address_is_tried(second, repeatable):
+async def test_rpc_that_failed_after_sending_is_still_marked_sent_when_another_url_is_tried(
+    second, repeatable
+):
     """Its caller must not take it for undone, and only a repeatable one is sent again."""
     async with members("a", "b", timings=Timings()) as (cluster, a, b):
         calls, streams, accept = [], [], b.transport._security.accept
@@ -843,7 +845,7 @@ async def test_a_sent_call_still_counts_as_sent_when_the_next_address_is_tried(s
         assert len(calls) == 1 + (repeatable and second == "answers")
 
 
-async def test_a_failed_call_reports_whether_it_was_sent():
+async def test_rpc_error_tells_whether_the_request_was_sent():
     """Who hangs before the greeting was told nothing; who hangs behind it may have heard it."""
     async with members("a", "b") as (cluster, a, b):
         idb = cluster.named("b").id

@@ -24,7 +24,7 @@ def server(address: str, **more: object) -> Judgement:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_candidates_include_stored_addresses_and_the_replicas_of_all_members(
+async def test_failover_candidates_include_configured_addresses_and_all_attached_replicas(
     pair: Pair, asked: str
 ) -> None:
     """One that cannot be asked is listed too. Nobody logs in where only a replica says."""
@@ -53,7 +53,7 @@ async def test_candidates_include_stored_addresses_and_the_replicas_of_all_membe
     assert comparison.asked[-1] == [THIRD]
 
 
-def test_hint_for_an_unchecked_replica_is_a_shell_quoted_command() -> None:
+def test_hint_for_an_unchecked_failover_candidate_shell_quotes_its_address() -> None:
     hint = add_command_hint(unnamed("[::1]:3306"), "orders").hint
     assert hint.endswith("candidates --to '[::1]:3306' --send-password --channel orders")
     assert "kingbus" not in add_command_hint(unnamed("a..b:3306"), "").hint

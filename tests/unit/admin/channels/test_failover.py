@@ -185,7 +185,7 @@ async def test_errant_transactions_are_accepted_only_on_request(pair: Pair) -> N
     assert GtidSet.decode(pair.shared.state.choice.accepted) == GtidSet.parse(f"{B}:1-2")
 
 
-async def test_discarding_an_unreplicated_transaction_takes_effect_only_at_failover(
+async def test_transaction_marked_for_discard_is_still_served_until_the_failover_happens(
     pair: Pair,
 ) -> None:
     """Until then the source has it, and so replicas must get it."""
@@ -211,7 +211,9 @@ async def test_discarding_transactions_is_refused_while_a_replica_is_receiving_t
     assert (status, "is getting them" in message) == (409, True)
 
 
-async def test_former_source_removed_from_the_candidates_stays_retired(pair: Pair) -> None:
+async def test_old_source_stays_marked_as_replaced_after_removal_from_the_candidate_list(
+    pair: Pair,
+) -> None:
     browser = await started(pair)
     estate(pair)
     await browser.data("PUT", FAILOVER, {"to": SECOND})
@@ -356,7 +358,9 @@ async def test_failover_aborts_if_another_leader_changed_the_source_config(
     assert pair.shared.state.choice is None
 
 
-async def test_a_failover_refused_by_the_new_source_changes_nothing(pair: Pair) -> None:
+async def test_failover_to_a_server_that_fails_the_source_check_changes_no_state(
+    pair: Pair,
+) -> None:
     """Before the receiver is stopped."""
     browser = await started(pair)
     changes = pair.shared.changes
@@ -366,7 +370,9 @@ async def test_a_failover_refused_by_the_new_source_changes_nothing(pair: Pair) 
     assert pair.shared.changes == changes
 
 
-async def test_impossible_failovers_are_refused(pair: Pair) -> None:
+async def test_failover_is_refused_with_no_source_no_candidate_or_the_current_source_as_target(
+    pair: Pair,
+) -> None:
     """Nothing stored, nobody else to take, and the source that it is."""
     browser = Browser(pair.n1)
     assert (await browser.refused("PUT", FAILOVER, {}))[0] == 409
@@ -565,7 +571,9 @@ def test_sequence_numbers_used_by_another_server_do_not_count_as_missing(
     assert str(server_gtid_sets(info).find_gtids_missing_at_relay(GtidSet.parse(relay))) == missing
 
 
-async def test_the_command_line_of_a_restarted_node_does_not_undo_a_failover(pair: Pair) -> None:
+async def test_restarting_a_node_with_the_old_source_option_does_not_undo_a_failover(
+    pair: Pair,
+) -> None:
     """`kingbus run --source` still names the old source."""
     browser = Browser(pair.n1)
     await browser.data("PUT", "/binlog/syncer/start", SOURCE)

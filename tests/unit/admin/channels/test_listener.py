@@ -138,7 +138,9 @@ async def test_old_listener_password_stays_valid_until_the_new_one_is_stored(rig
     assert rig.accepts("hunter2")
 
 
-async def test_changing_the_listener_user_locks_out_no_client(rig: Rig) -> None:
+async def test_previous_listener_user_can_still_log_in_after_the_listener_user_changes(
+    rig: Rig,
+) -> None:
     """Replicas may log in as the earlier one, with its password and rights; not without limit."""
     await rig.control.start(HERE, "relay", "hunter2")
     await rig.control.start(HERE, "operator", "hunter3", admin=True)
@@ -183,7 +185,9 @@ async def test_listener_start_on_an_address_in_use_keeps_the_old_listener(rig: R
     assert rig.stores == 1
 
 
-async def test_a_listener_is_unchanged_if_its_settings_cannot_be_stored(rig: Rig) -> None:
+async def test_listener_keeps_its_old_address_if_the_change_cannot_be_committed_to_raft(
+    rig: Rig,
+) -> None:
     """Without a leader the listener is as it was before: off, or at the old address."""
     rig.has_leader = False
     with pytest.raises(UnavailableError):
@@ -225,7 +229,9 @@ async def test_restarted_node_restores_its_listener_from_stored_settings(rig: Ri
     assert rig.listening is None
 
 
-async def test_a_configured_listener_serves_before_it_is_stored(rig: Rig) -> None:
+async def test_configured_listener_accepts_logins_before_its_settings_are_committed_to_raft(
+    rig: Rig,
+) -> None:
     """It accepts at once and survives reconciliation until there is a leader to store it."""
     rig.has_leader = False
     await rig.control.open(Address.parse(HERE), "relay", "hunter2")

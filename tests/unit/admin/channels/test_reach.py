@@ -20,7 +20,7 @@ def all_answers(voters):
 
 
 @pytest.mark.parametrize("voters", [1, 2, 3, 4, 5])
-def test_source_counts_as_lost_only_if_leader_and_majority_fail_to_reach_it(voters):
+def test_source_is_declared_unreachable_only_if_the_leader_and_a_majority_agree(voters):
     for answers in all_answers(voters):
         found = reach_of(answers, leader="n0", voters=voters)
         alive = {name for name, answer in answers.items() if answer in ALIVE}
@@ -47,7 +47,7 @@ def test_source_counts_as_lost_only_if_leader_and_majority_fail_to_reach_it(vote
 
 
 @pytest.mark.parametrize(("is_greeted", "otherwise"), [(True, "busy"), (False, "silent")])
-def test_login_timeout_marks_source_frozen_only_if_a_spare_connection_also_failed(
+def test_login_timeout_marks_the_source_hung_only_if_an_open_connection_also_failed(
     is_greeted, otherwise
 ):
     progress = LoginProgress()

@@ -52,7 +52,9 @@ class Leader:
         return await request_source_report(forward, "")
 
 
-async def test_the_source_report_covers_only_the_current_source(autojump_clock: object) -> None:
+async def test_pending_gtids_are_queried_only_from_the_current_source(
+    autojump_clock: object,
+) -> None:
     """With what it is still committing."""
     leader = Leader()
     assert (await leader.report()).coming == gtids("a:3-4")
@@ -64,7 +66,7 @@ async def test_the_source_report_covers_only_the_current_source(autojump_clock: 
     assert (await leader.report()).coming and leader.asked[-1] == "new:1"
 
 
-async def test_concurrent_source_reports_share_a_query_to_the_source(
+async def test_concurrent_requests_for_the_sources_gtid_set_share_one_query(
     autojump_clock: object,
 ) -> None:
     leader = Leader()
@@ -75,7 +77,7 @@ async def test_concurrent_source_reports_share_a_query_to_the_source(
     assert len(leader.asked) == 2
 
 
-async def test_the_report_expects_no_transactions_from_a_missing_or_diverged_source() -> None:
+async def test_source_report_expects_no_new_gtids_if_the_source_is_unset_or_has_diverged() -> None:
     """But a restored log may still get whatever a replica has."""
     leader = Leader()
     assert not leader.state.differing.take(HistoryDiffers(source_uuid="a", reason="put back"))

@@ -207,7 +207,7 @@ async def test_a_node_audits_its_own_removal_before_leaving(pair: Pair) -> None:
     assert len(await lines(browser)) == 2
 
 
-async def test_candidate_comparisons_are_audited_unless_routine_and_for_a_known_address(
+async def test_failover_candidate_checks_are_audit_logged_except_routine_checks_of_known_hosts(
     pair: Pair,
 ) -> None:
     """Each comparison sends the source's password, so an unknown address always leaves a line."""

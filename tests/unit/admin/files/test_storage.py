@@ -46,7 +46,7 @@ async def test_log_hash_depends_only_on_the_entries_in_the_requested_range():
     assert (await questions(later).hash(1, 3)).sha256 != first.sha256
 
 
-async def test_one_hash_request_reads_a_limited_number_of_bytes():
+async def test_log_hash_request_reads_a_bounded_number_of_bytes_and_returns_the_next_index():
     """A long stretch takes several; together they have all of it."""
     data = [bytes([number]) * (HASH_BYTES_MAX // 4) for number in range(6)]
     asked = questions(log_of(*data))
@@ -71,7 +71,7 @@ async def test_log_corruption_is_reported_in_the_hash_reply_with_its_offset():
     assert answer.next_index == 1
 
 
-async def test_unavailable_entries_are_reported():
+async def test_hashing_or_reading_purged_or_unapplied_log_entries_raises_gone_or_not_found():
     """Purged, not applied yet, or never there."""
     log = log_of(b"a", b"b", b"c")
     log.first = 2
@@ -88,7 +88,7 @@ async def test_unavailable_entries_are_reported():
     assert (entry.index, entry.term, base64.b64decode(entry.data)) == (3, 1, b"c")
 
 
-async def test_the_state_hash_is_computed_at_exactly_the_requested_index(autojump_clock):
+async def test_state_hash_is_computed_at_exactly_the_requested_raft_log_index(autojump_clock):
     """Exactly there: waited for, or gone when it was passed without being asked for."""
     node = RelayNode()
     node.session()

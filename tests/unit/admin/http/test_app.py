@@ -65,7 +65,9 @@ async def test_get_cluster_returns_the_stable_set_of_member_fields(pair: Pair) -
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_members_are_changed_through_any_node(pair: Pair, asked: str) -> None:
+async def test_member_add_update_promote_and_remove_requests_work_on_any_node(
+    pair: Pair, asked: str
+) -> None:
     """Add, conflict, move, promote and remove give the members after, wherever they are asked."""
     browser = Browser(getattr(pair, asked))
     new = {"name": "n3", "peer_url": "http://127.0.0.1:5003", "learner": True}
@@ -97,7 +99,7 @@ async def test_members_are_changed_through_any_node(pair: Pair, asked: str) -> N
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_a_voter_is_replaced_through_any_node(pair: Pair, asked: str) -> None:
+async def test_voter_replacement_request_works_on_any_node(pair: Pair, asked: str) -> None:
     """By a new member or a learner, in one request; the statuses are those of the single steps."""
     browser = Browser(getattr(pair, asked))
     new = {"name": "n3", "peer_url": "http://127.0.0.1:5003", "learner": True}
@@ -167,7 +169,9 @@ async def test_a_node_with_another_cluster_key_is_not_added(pair: Pair, asked: s
         assert len(await browser.data("POST", "/members", new | {"key_id": key_id})) == 3
 
 
-async def test_a_repeated_join_confirms_the_requested_role(pair: Pair) -> None:
+async def test_repeated_join_request_must_ask_for_the_same_voter_or_learner_role(
+    pair: Pair,
+) -> None:
     """Only what it asks for is confirmed: a voter, a learner, or a learner that becomes a voter."""
     browser = Browser(pair.n2)
     learner, voter = {"learner": True}, {"promote": True}
@@ -204,7 +208,9 @@ async def test_member_removal_by_id_does_not_affect_a_new_member_with_the_same_n
     assert len(await browser.data("DELETE", "/members", {"name": "n3", "id": new})) == 2
 
 
-async def test_a_wildcard_peer_url_is_refused_without_a_dial_back(pair: Pair) -> None:
+async def test_wildcard_peer_url_is_rejected_if_the_leader_cannot_connect_back_to_verify_it(
+    pair: Pair,
+) -> None:
     """Without one nobody would find out that the address is wrong: 400; never as admin URL."""
     browser = Browser(pair.n1)
     wildcard = {"name": "n3", "peer_url": "http://0.0.0.0:5003"}
@@ -235,7 +241,9 @@ def test_wildcard_peer_url_is_replaced_by_the_requests_source_address(
         body.seen_from(None)
 
 
-async def test_leadership_is_transferred(pair: Pair) -> None:
+async def test_leader_transfer_endpoint_moves_raft_leadership_and_returns_the_new_leader(
+    pair: Pair,
+) -> None:
     """The answer is the new leader; a learner or a stranger is refused."""
     browser = Browser(pair.n2)
 
@@ -247,7 +255,7 @@ async def test_leadership_is_transferred(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_a_source_is_checked_and_replicated_with_its_password_encrypted(
+async def test_receiver_start_validates_the_source_and_stores_its_password_encrypted_in_raft(
     pair: Pair, asked: str
 ) -> None:
     """Start checks on the leader; the log holds the password sealed, status none at all."""
@@ -423,7 +431,7 @@ async def test_source_config_can_be_stored_without_starting_the_receiver(pair: P
     ],
 )
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_malformed_requests_are_refused(
+async def test_malformed_request_body_returns_400_naming_the_field_but_not_the_password(
     pair: Pair, asked: str, method: str, path: str, body: object, part: str
 ) -> None:
     """400 with one sentence that names the field, never 422, and never the password."""
@@ -526,7 +534,9 @@ async def test_a_forwarded_request_continues_at_the_next_leader_after_a_slow_han
     assert [member["name"] for member in after] == ["n2"]
 
 
-async def test_retries_end_if_the_leader_keeps_changing(pair: Pair, autojump_clock: object) -> None:
+async def test_request_forwarding_gives_up_if_the_raft_leader_keeps_changing(
+    pair: Pair, autojump_clock: object
+) -> None:
     """Each names the other: 503 in the end."""
 
     async def point(_member_id: int) -> None:
@@ -642,7 +652,7 @@ async def test_readiness_probe_depends_on_member_lag(pair: Pair) -> None:
     await browser.data("GET", "/ready")
 
 
-async def test_a_member_that_has_not_caught_up_is_not_ready(pair: Pair) -> None:
+async def test_readiness_probe_returns_503_until_the_member_has_caught_up(pair: Pair) -> None:
     """It is healthy all the same: a restart would only delay it."""
     browser = Browser(pair.n2)
     pair.n2.node.lag.value = Lag(has_caught_up=False)
@@ -815,7 +825,9 @@ async def test_an_invalid_purge_request_is_refused_and_purges_nothing(
     assert pair.n1.purger.asked == []
 
 
-async def test_storing_a_source_warns_of_a_small_reserve(pair: Pair) -> None:
+async def test_source_config_warns_if_reserve_data_size_is_below_three_times_max_binlog_size(
+    pair: Pair,
+) -> None:
     """Against the smallest reserve of the members; a source that does not answer is not judged."""
     browser = Browser(pair.n2)
     source = {"mysql_addr": "127.0.0.1:3306", "mysql_user": "repl"}
@@ -1075,7 +1087,9 @@ async def test_empty_channel_name_selects_the_default_channel(pair: Pair) -> Non
     assert (config.user, config.channel) == ("repl", 0)
 
 
-async def test_user_can_be_bound_to_a_channel_and_unbound(pair: Pair) -> None:
+async def test_user_can_be_restricted_to_one_channel_and_the_restriction_removed(
+    pair: Pair,
+) -> None:
     """Its rights and password stay; who or what is not there is named."""
     browser = Browser(pair.n2)
     user = User(name="u", rights=["replication"], sha2_verifier=b"s")

@@ -102,7 +102,7 @@ def summaries():
         ({"action": "STOP REPLICA", "body": "too long for the audit"}, "ana ran STOP REPLICA"),
     ],
 )
-def test_an_audited_change_is_shown_as_a_sentence(summaries, line, sentence):
+def test_status_page_renders_an_audit_log_entry_as_a_readable_sentence(summaries, line, sentence):
     (event,) = events.lately([CHANGE.model_copy(update=line)], [], summaries)
     assert event["text"] == sentence
 
@@ -126,7 +126,7 @@ def test_status_page_merges_audit_and_journal_entries_newest_first(summaries):
     assert len(events.lately([CHANGE] * 99, [event], {})) == events.PAGE_EVENTS_MAX
 
 
-def test_status_page_event_list_omits_successful_instance_observations(summaries):
+def test_status_page_hides_routine_server_monitoring_reports_unless_they_were_refused(summaries):
     sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
     refused = sighting.model_copy(update={"done": False})
     assert sighting.action in summaries
@@ -142,7 +142,7 @@ def journal_of(*subjects):
     ]
 
 
-def test_the_last_failover_is_shown_in_full_despite_many_later_events():
+def test_status_page_shows_all_steps_of_the_last_failover_despite_many_later_events():
     before = ["promotion 7", "former-source db0:3306", ""]
     steps = ["promotion 71/lost", "promotion 71/choice", "", "promotion 71", "promotion 71/pause"]
     old_source = ["former-source db1:3306", "rewind db1:3306 a:1-2", "former-source db1:3306"]
@@ -152,7 +152,7 @@ def test_the_last_failover_is_shown_in_full_despite_many_later_events():
     assert events.failover_steps(journal_of(*others)) == []
 
 
-def test_failover_timeline_covers_one_channel_and_limits_old_source_entries():
+def test_failover_timeline_shows_one_channel_and_caps_events_about_the_old_source():
     own = ["promotion 7/lost orders", "promotion 7 orders"]
     flapping = ["former-source db1:3306 orders"] * 99
     told = events.failover_steps(journal_of(own[0], "promotion 7", "", own[1], *flapping))
@@ -175,7 +175,9 @@ SUSPECT = {"address": "db2", "state": "suspect", "severity": "warning"}
         ("DEGRADED", {"recent_failover": "It failed over."}, "DEGRADED", "It failed over."),
     ],
 )
-def test_the_headline_is_green_only_if_the_databases_have_no_warnings(status, news, word, words):
+def test_status_page_headline_is_green_only_if_no_database_server_has_a_warning(
+    status, news, word, words
+):
     site = {"channel": "", "recent_failover": None, "commits": FINE, "successor": FINE}
     verdict = Verdict(status=status, reason="the reason")
     headline = build_headline(verdict, [site | {"instances": []} | news])
@@ -185,7 +187,7 @@ def test_the_headline_is_green_only_if_the_databases_have_no_warnings(status, ne
     assert "the reason" in said
 
 
-async def test_the_page_promptly_reports_a_missing_leader(autojump_clock):
+async def test_status_page_reports_a_missing_leader_without_waiting_for_an_election(autojump_clock):
     """It does not wait for one, as other requests do."""
     pair = Pair()
     pair.shared.leader_id = 0

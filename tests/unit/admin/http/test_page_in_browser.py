@@ -169,7 +169,7 @@ def test_long_names_containing_html_are_escaped_and_fit_the_layout(
     check_layout(page)
 
 
-def test_the_summary_of_a_channel_with_problems_is_shown_first(
+def test_status_page_shows_the_channel_with_problems_before_healthy_channels(
     opened: Opened, healthy: Facts
 ) -> None:
     facts = site(healthy, 3, 2)

@@ -124,7 +124,7 @@ def test_every_api_route_declares_a_required_role() -> None:
     assert stated == wanted
 
 
-async def test_each_route_requires_its_role(
+async def test_each_api_route_rejects_callers_without_the_required_role(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Accounts by their right, tokens as they always could; wrong logins are answered slowly."""
@@ -283,7 +283,9 @@ async def test_accounts_can_read_binlogs_without_a_leader_but_not_at_a_lagging_m
     assert await status("GET", "/binlog/content?file=none") == 503
 
 
-async def test_replies_to_wrong_tokens_are_delayed(autojump_clock: object) -> None:
+async def test_api_responses_to_wrong_tokens_are_increasingly_delayed(
+    autojump_clock: object,
+) -> None:
     """Longer each time, and once for the right one. Who sends none is not guessing."""
     del autojump_clock
     browser = Browser(Pair().n1, TOKENS)
@@ -316,7 +318,7 @@ async def test_a_password_change_invalidates_the_old_password() -> None:
     assert not (stored.HasField("retained") or stored.native_verifier or stored.sha2_digest)
 
 
-async def test_a_bound_account_administers_only_its_channels_users() -> None:
+async def test_admin_restricted_to_a_channel_can_manage_only_that_channels_users() -> None:
     """Nobody makes an account there that reaches more than they do."""
     ana, ben, eve = (new_user(name, PASSWORD, ("admin",)) for name in ("ana", "ben", "eve"))
     ana.channel = eve.channel = 1

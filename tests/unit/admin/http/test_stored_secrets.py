@@ -274,7 +274,7 @@ async def test_a_cross_site_link_cannot_make_the_node_connect_to_a_server(
     assert (await scene.ask("GET", CANDIDATES, ADMIN | headers)).status_code == 200
 
 
-async def test_a_contacted_address_is_audited_despite_many_refusals_or_a_long_request(
+async def test_audit_log_records_each_contacted_host_despite_rate_limits_and_truncation(
     scene: Scene,
 ) -> None:
     """Neither by many refusals before, nor by a long request."""

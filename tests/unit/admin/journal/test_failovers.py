@@ -90,7 +90,7 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
     assert journal.promotion(found, 105) == []
 
 
-def test_the_receiver_state_is_ordered_correctly_among_the_failover_steps() -> None:
+def test_journal_orders_the_receiver_status_event_before_or_after_the_source_switch() -> None:
     pulling = Observation(kind=KIND_SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
         told = PromotionJournal("", (), 104).observe_promotion_steps(
@@ -99,7 +99,7 @@ def test_the_receiver_state_is_ordered_correctly_among_the_failover_steps() -> N
         assert list(told).index(pulling) == index
 
 
-def test_a_new_leader_computes_the_write_pause_from_the_previous_leaders_entry() -> None:
+def test_new_leader_computes_failover_write_downtime_from_the_old_leaders_journal_entry() -> None:
     journal = Journal("orders")
     journal.promotion(witnessed("begun"), 102)
     promoted, pause = journal.promotion(
@@ -109,7 +109,7 @@ def test_a_new_leader_computes_the_write_pause_from_the_previous_leaders_entry()
     assert "at most 10.5 s, from the last known sign of life of old:1" in pause
 
 
-def test_journal_waits_for_the_guards_failover_reasons_and_reports_unknowns_as_unknown() -> None:
+def test_journal_waits_for_the_guard_to_explain_its_candidate_choice_then_times_out() -> None:
     found = ObservedPromotion(record=record("done"), noticed_at=105)
     assert Journal().promotion(found, 105) == []
     assert Journal().promotion(replace(found, guards_reasons=REASONS), 105)[:2] == REASONS
@@ -124,7 +124,7 @@ def test_journal_uses_the_leaders_failover_reasons_if_an_older_guard_sends_none(
     assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
 
 
-def test_write_pause_duration_includes_an_earlier_unfinished_promotion() -> None:
+def test_failover_write_downtime_includes_an_earlier_unfinished_promotion() -> None:
     journal = Journal()
     journal.promotion(witnessed("switched"), 102)
     second = witnessed("done", id=9, time=120, replaces="new:1", unfinished=record("switched"))
@@ -132,7 +132,7 @@ def test_write_pause_duration_includes_an_earlier_unfinished_promotion() -> None
     assert "at most 20.5 s, from the last known sign of life of old:1" in pause
 
 
-def test_switchover_write_pause_is_measured_from_fencing_the_old_source() -> None:
+def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> None:
     journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
     assert journal.promotion(
         ObservedPromotion(record=begun, noticed_at=90, fenced_at=101.5), 102
@@ -150,7 +150,7 @@ def test_switchover_write_pause_is_measured_from_fencing_the_old_source() -> Non
     ]
 
 
-def test_write_pause_start_is_unknown_if_the_fenced_source_was_already_read_only() -> None:
+def test_write_downtime_start_is_unknown_if_the_old_source_was_already_read_only() -> None:
     fenced = [FencedServer(address="old:1", were_on=["read_only"])]
     done = record("done", by_guard=False, fenced=fenced)
     pause = Journal().promotion(ObservedPromotion(record=done, noticed_at=90, fenced_at=101), 103)[
@@ -194,7 +194,7 @@ def test_rewind_journal_entry_names_the_gtids_and_the_saved_binlog_copy() -> Non
     )
 
 
-async def test_the_leader_records_evidence_about_each_promotion() -> None:
+async def test_leader_records_the_reasons_and_timing_of_each_replica_promotion() -> None:
     """A guard's reasons may come first, and those for another candidate do not count."""
     pair = Pair()
     browser, evidence = Browser(pair.n2), pair.n1.channel.source.promotions.evidence

@@ -62,7 +62,7 @@ def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     assert told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
-def test_new_leader_journals_missed_changes_without_repeating_entries() -> None:
+def test_new_leader_journals_state_changes_missed_during_the_election_without_duplicates() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = build_journal_lines([DOWN, WARNED], 0, 100.0)
     news = ChangeTracker(lines)
@@ -91,13 +91,13 @@ async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
     assert told.endswith("does not accept events: no host can have this name")
 
 
-def test_an_event_that_was_not_stored_is_retried() -> None:
+def test_journal_event_that_failed_to_be_stored_is_retried_at_the_next_poll() -> None:
     """A line that could not be stored comes with the next look."""
     news = ChangeTracker(())
     assert news.of(KIND_MEMBER, [DOWN], 0) == news.of(KIND_MEMBER, [DOWN], 1) == [DOWN]
 
 
-def test_removed_members_and_cleared_warnings_are_recorded() -> None:
+def test_journal_records_member_removals_and_cleared_warnings() -> None:
     """Of members that were removed, and of warnings, unless the member does not answer."""
     news = ChangeTracker(())
     assert told(news, KIND_WARNING, [WARNED]) == ["on"]

@@ -95,7 +95,9 @@ async def test_restarted_member_loads_its_cluster_key_immediately(rig: Rig) -> N
     assert await again.wait() == first.secret
 
 
-async def test_a_generated_key_that_lost_the_race_is_discarded(rig: Rig) -> None:
+async def test_deposed_leader_replaces_its_uncommitted_cluster_key_with_the_committed_key(
+    rig: Rig,
+) -> None:
     """A leader that was deposed before its announcement fetches the one that counts."""
     leader, loser = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
     path = rig.directory / f"{rig.pair.n2.node.id:x}.key"
@@ -152,7 +154,7 @@ async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catc
     assert joined.secret == present
 
 
-async def test_a_wrong_key_sent_by_a_peer_is_rejected(rig: Rig) -> None:
+async def test_cluster_key_from_a_peer_is_rejected_if_it_fails_the_key_check(rig: Rig) -> None:
     """What does not open the announced check is no key, whoever says so."""
     secret = ClusterSecret.generate()
     await rig.announce(secret)
@@ -177,7 +179,7 @@ async def test_waiting_for_an_unavailable_cluster_key_times_out(
 
 @pytest.mark.parametrize("is_configured", [True, False])
 @pytest.mark.parametrize("keeps_former", [True, False])
-async def test_a_member_that_rebuilds_its_index_ignores_former_keys(
+async def test_member_replaying_the_raft_log_does_not_revert_to_an_old_cluster_key(
     rig: Rig, tmp_path: Path, is_configured: bool, keeps_former: bool
 ) -> None:
     """The member neither stops nor goes back to a key that the others refuse."""
@@ -196,7 +198,9 @@ async def test_a_member_that_rebuilds_its_index_ignores_former_keys(
     assert rebuilding.secret == present
 
 
-async def test_a_wrong_key_is_refused_once_the_index_is_rebuilt(rig: Rig, tmp_path: Path) -> None:
+async def test_wrong_cluster_key_raises_once_the_raft_log_replay_has_finished(
+    rig: Rig, tmp_path: Path
+) -> None:
     """Later commits do not postpone the refusal."""
     node, file = rig.pair.n2.node, tmp_path / "wrong"
     ClusterSecret.generate().store(file)
@@ -209,7 +213,7 @@ async def test_a_wrong_key_is_refused_once_the_index_is_rebuilt(rig: Rig, tmp_pa
         await rebuilding.step()
 
 
-def test_ca_generation_of_a_removed_cluster_key_does_not_apply_to_the_new_key() -> None:
+def test_ca_generation_number_is_not_carried_over_from_a_replaced_cluster_key() -> None:
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
         announced.generation = 3

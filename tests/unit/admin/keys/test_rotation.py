@@ -139,7 +139,7 @@ async def test_ca_rotation_and_revocation_wait_for_a_new_clusters_first_key(
 
 
 @pytest.mark.parametrize("what", ["key", "ca"])
-async def test_a_lagging_member_requests_no_key_rotation(
+async def test_key_rotation_request_on_a_lagging_member_returns_503(
     what: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would name what was replaced before, and report a change that was not made."""
@@ -245,7 +245,7 @@ async def test_cluster_key_rotation_invalidates_unused_join_tokens(tmp_path: Pat
     assert set(rig.state.join_tokens) == {"used"}
 
 
-async def test_a_revoked_certificate_stays_revoked(
+async def test_certificate_revocation_survives_key_and_ca_rotations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever changes, as a file may name the former authority. When others need the room, those
@@ -289,7 +289,7 @@ async def client_of(rotation: KeyRotationOperations, name: str) -> ConnectionTls
 
 
 @pytest.mark.parametrize("clock_error", [-400 * 86400, -7200, 0, 7200, 400 * 86400])
-async def test_revocation_does_not_depend_on_clocks(
+async def test_certificate_revocation_works_despite_clock_skew_between_leaders(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock_error: int
 ) -> None:
     """The leader that revokes has another clock than the one that issues."""
@@ -320,7 +320,7 @@ async def test_certificate_revocation_works_with_a_member_on_the_previous_releas
         assert not rotation.revoked.serial_prefixes
 
 
-async def test_a_rotation_that_would_invalidate_client_certificates_must_be_forced(
+async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requires_force(
     tmp_path: Path,
 ) -> None:
     """It outlasts one change. The second one is refused until there are new ones, or forced."""

@@ -50,7 +50,9 @@ async def tokens(pair: Pair) -> list[dict[str, Any]]:
     return found
 
 
-async def test_a_node_joins_with_nothing_but_the_token(pair: Pair) -> None:
+async def test_token_join_returns_the_member_list_and_cluster_key_and_is_idempotent(
+    pair: Pair,
+) -> None:
     """It gets the members and the cluster key; a repeat by the same node gets them again."""
     token = await create(pair)
     for _ in range(2):
@@ -133,7 +135,7 @@ async def test_joining_node_stays_a_learner_if_the_token_or_the_node_requests_it
     assert (added.learner, added.promote) == (True, False)
 
 
-async def test_a_refused_join_does_not_use_up_the_token(pair: Pair) -> None:
+async def test_failed_join_attempt_does_not_consume_the_join_token(pair: Pair) -> None:
     """Nobody is added, and the node may come again once it is right."""
     token = await create(pair)
     for member, status, words in (
@@ -153,7 +155,7 @@ async def test_a_refused_join_does_not_use_up_the_token(pair: Pair) -> None:
     assert (await join(pair, token))[0] == 200
 
 
-async def test_joins_and_refusals_are_audited(pair: Pair) -> None:
+async def test_successful_and_refused_joins_are_written_to_the_audit_log(pair: Pair) -> None:
     """Tokens that somebody invents do not push out what others did."""
     token, operations = await create(pair), pair.n2.operations
     reception = JoinCallHandler(
@@ -178,7 +180,9 @@ async def test_malformed_join_request_body_is_refused(pair: Pair) -> None:
         assert json.loads(await reception.handle_call(0, body))["status"] == 400
 
 
-async def test_invalid_tokens_are_refused(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_revoked_expired_guessed_or_foreign_join_tokens_are_refused(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Revoked, of another cluster, guessed by its id, or expired."""
     revoked, kept = await create(pair), await create(pair, ttl=60)
     browser = Browser(pair.n2)
@@ -231,7 +235,9 @@ async def test_a_token_can_be_created_from_a_hash_without_sending_its_secret(pai
 @pytest.mark.parametrize(
     "body", [{"ttl": 0}, {"ttl": "soon"}, {"ttl": 10**9}, {"secret_hash": "x"}, {"learner": 1}]
 )
-async def test_malformed_tokens_are_refused(pair: Pair, body: dict[str, object]) -> None:
+async def test_creating_a_join_token_with_invalid_parameters_returns_400(
+    pair: Pair, body: dict[str, object]
+) -> None:
     assert (await Browser(pair.n2).refused("POST", "/tokens", body))[0] == 400
 
 

@@ -6,7 +6,7 @@ from tests.support.admin.fakes import FakeArchive, Pair
 GTIDS = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9"
 
 
-async def test_a_follower_reports_the_leaders_archive_end() -> None:
+async def test_follower_reports_the_latest_recoverable_time_and_gtids_from_the_leader() -> None:
     """It reads the archive rarely itself; that is told if the leader does not answer, or has none
     or an earlier version."""
     pair = Pair()

@@ -212,7 +212,7 @@ def test_recovery_plan_is_empty_if_the_backup_is_already_at_the_target(
     assert len(statements) == 5
 
 
-def test_a_plan_names_missing_transactions_and_prints_no_sql(
+def test_recovery_plan_with_missing_transactions_lists_them_and_prints_no_sql(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """And there is no SQL, which could not bring the server there."""
@@ -229,7 +229,7 @@ def test_a_plan_names_missing_transactions_and_prints_no_sql(
     assert plan["statements"] == []
 
 
-def test_a_plan_without_an_end_runs_to_the_newest_transaction(
+def test_recovery_plan_without_a_target_ends_at_the_newest_transaction(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The end is then the newest transaction of the node asked."""
@@ -335,7 +335,7 @@ async def warned_of(node: RelayNode | Restored, backup: str, after: str) -> tupl
 
 
 @pytest.mark.parametrize("note", ["kept", "dropped", "lost with the log"])
-async def test_a_plan_warns_of_transactions_that_a_source_skipped(
+async def test_recovery_plan_warns_about_transactions_that_a_later_source_never_applied(
     note: str, tmp_path: Path
 ) -> None:
     node: RelayNode | Restored

@@ -97,7 +97,7 @@ async def test_a_filtered_recovery_is_refused_if_the_leader_is_too_old(
         ({"after": f"{A}:1", "channel": "x"}, 404, "no such channel"),
     ],
 )
-async def test_an_impossible_recovery_end_is_refused_in_one_sentence(
+async def test_invalid_recovery_target_is_rejected_and_creates_no_recovery_user(
     pair: Pair, body: dict[str, Any], status: int, part: str
 ) -> None:
     """And no user is made."""
@@ -107,7 +107,9 @@ async def test_an_impossible_recovery_end_is_refused_in_one_sentence(
     assert pair.shared.state.users == {}
 
 
-async def test_no_recovery_is_stored_while_an_older_member_would_ignore_its_end(pair: Pair) -> None:
+async def test_creating_a_recovery_returns_503_while_a_member_runs_an_older_version(
+    pair: Pair,
+) -> None:
     """Who does not know the end of a user is told first: by an upgrade."""
     old = MemberAttributes(member_id=pair.n2.node.id, command_version=4)
     await pair.n1.node.propose(encode(Command(member_attributes=old)))
@@ -115,7 +117,9 @@ async def test_no_recovery_is_stored_while_an_older_member_would_ignore_its_end(
     assert told == (503, "this needs a later version of kingbus than n2 runs")
 
 
-async def test_the_user_of_a_recovery_cannot_be_changed(pair: Pair) -> None:
+async def test_temporary_recovery_user_cannot_be_given_another_channel_or_more_privileges(
+    pair: Pair,
+) -> None:
     """Another channel or another right would show it what it must not see."""
     browser = Browser(pair.n1)
     user = (await browser.data("POST", "/recoveries", {"after": f"{A}:3"}))["user"]
@@ -126,7 +130,7 @@ async def test_the_user_of_a_recovery_cannot_be_changed(pair: Pair) -> None:
     assert list(pair.shared.state.users[user].rights) == ["replication"]
 
 
-async def test_the_number_of_recoveries_is_limited(
+async def test_number_of_concurrent_point_in_time_recoveries_is_limited(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each is part of every stored state."""

@@ -485,7 +485,9 @@ async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it
     assert user_from_stored_record(rig.state.users["bea"]).fast_digest is None
 
 
-async def test_if_exists_and_if_not_exists_skip_users_and_name_them(rig: Rig) -> None:
+async def test_if_exists_and_if_not_exists_skip_inapplicable_users_and_report_their_names(
+    rig: Rig,
+) -> None:
     """IF EXISTS and IF NOT EXISTS do the rest, and name who was left out."""
     await rig.change("create", "a", passwords=["x"])
     left_out = await rig.change("create", "a", "b", passwords=["y", "z"], lenient=True)
@@ -529,7 +531,9 @@ async def test_a_user_statement_retried_after_a_lost_reply_succeeds(rig: Rig) ->
     assert set(rig.state.users) == {"a"}, "both attempts were refused"
 
 
-async def test_statements_are_refused_if_a_member_is_too_old_to_apply_them(rig: Rig) -> None:
+async def test_user_statements_fail_with_error_1105_if_a_member_is_too_old_to_apply_them(
+    rig: Rig,
+) -> None:
     """It would pass over it, or stop: the order is refused by the member's name until it is new."""
     for member, version in ((rig.pair.n1, 2), (rig.pair.n2, 1)):
         rig.state.members[member.node.id] = MemberAttributes(

@@ -90,7 +90,7 @@ async def test_table_filter_and_query_account_survive_grants_config_users_and_ke
 
 
 @pytest.mark.parametrize("option", [{"tables": "a.*"}, QUERIES])
-async def test_capture_options_are_refused_while_a_member_is_too_old(
+async def test_table_filter_and_query_account_options_are_refused_while_a_member_is_too_old(
     option: dict[str, str],
 ) -> None:
     pair = Pair()

@@ -17,7 +17,9 @@ from kingbus.pb.command_pb2 import User
 from tests.support.admin.fakes import Pair
 
 
-async def test_a_user_change_is_sent_to_an_older_leader_in_several_steps() -> None:
+async def test_user_update_is_split_into_several_requests_for_a_leader_on_an_older_version() -> (
+    None
+):
     """It does not know `only_rights`."""
     pair = Pair()
     known = pair.n1.operations.forwarding.known

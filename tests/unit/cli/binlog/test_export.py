@@ -224,7 +224,7 @@ def test_export_rejects_an_invalid_file_range(options: dict[str, str], text: str
         chosen(MemoryFiles(), **options)  # type: ignore[arg-type]
 
 
-def test_a_log_without_files_has_nothing_to_export(tmp_path: Path) -> None:
+def test_export_of_a_relay_without_binlogs_writes_nothing_and_succeeds(tmp_path: Path) -> None:
     """No file is no error."""
     source = MemoryFiles()
     source.content = {}

@@ -118,7 +118,7 @@ def test_an_empty_result_explains_which_changes_the_binlog_does_not_record(
     ],
 )
 @pytest.mark.parametrize("size", [3, 100])
-def test_find_filters_transactions_by_the_size_of_their_changes(
+def test_find_filters_transactions_by_the_number_of_changed_rows(
     api: RunningApi, capsys: Captured, options: str, numbers: str, size: int
 ) -> None:
     """Only the rows that were asked about count, and a statement may have changed any number."""

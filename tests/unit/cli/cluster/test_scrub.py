@@ -58,7 +58,7 @@ def scrubbed(members: Sequence[Member]) -> dict[str, Any]:
 
 @pytest.mark.parametrize("at", range(1, 8))
 @pytest.mark.parametrize("before", [3, 10, 12, 21, 24])
-def test_a_purge_during_a_scrub_is_not_reported_as_a_difference(at: int, before: int) -> None:
+def test_scrub_does_not_report_a_concurrent_purge_as_a_log_mismatch(at: int, before: int) -> None:
     """Whenever one node has done it and the others have not; what all still hold is compared."""
     found = scrubbed([Member(), Member(purges=(at, before)), Member()])
 

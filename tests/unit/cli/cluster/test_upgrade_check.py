@@ -28,7 +28,7 @@ DOWN = member("n3", applied=None)
 ONE_OF_FEW = "the cluster has too few voters to do without one"
 
 
-def test_each_member_of_a_healthy_cluster_can_be_stopped_with_the_leader_last() -> None:
+def test_upgrade_check_lets_every_healthy_member_stop_and_lists_the_leader_last() -> None:
     rows = rows_of([LEADER, member("n2"), member("n3"), member("n4", "learner")])
 
     assert [row["name"] for row in rows] == ["n4", "n2", "n3", "n1"]

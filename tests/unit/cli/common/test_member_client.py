@@ -126,7 +126,7 @@ def test_no_request_is_sent_if_the_login_url_belongs_to_another_cluster() -> Non
     assert received == []
 
 
-def test_an_announced_url_that_leads_to_another_cluster_receives_no_request() -> None:
+def test_client_sends_no_request_to_a_member_url_that_belongs_to_another_cluster() -> None:
     with (
         member() as (own, _),
         member(identity="production") as (stranger, received),

@@ -152,7 +152,7 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (measures(free_bytes=GB), 1, "n1", ["disk-small"]),
     ],
 )
-def test_each_fault_produces_its_findings_and_exit_code(
+def test_doctor_gives_the_expected_findings_and_exit_code_for_each_fault(
     healthy: Facts, fault: Fault, code: int, about: str, found: list[str]
 ) -> None:
     """Each is named once, with what it is about; never taken lighter than by `status --check`."""
@@ -172,7 +172,7 @@ def test_each_fault_produces_its_findings_and_exit_code(
     ("serving", "lag", "found"),
     [(False, 0, ["reserve-short"]), (False, 600, []), (False, None, []), (True, 0, [])],
 )
-def test_two_hours_of_retention_are_reported_unless_the_archive_serves_older_files(
+def test_doctor_warns_of_two_hour_binlog_retention_unless_the_archive_serves_older_files(
     healthy: Facts, serving: bool, lag: int | None, found: list[str]
 ) -> None:
     """It matters unless the archive has what is older, or the relay does not follow the source."""
@@ -385,7 +385,7 @@ def test_the_suggested_listener_address_is_derived_from_the_other_members(
     assert f" --addr {address} " in found.action
 
 
-def test_missing_listeners_are_a_fault_only_if_disconnected_replicas_are_known(
+def test_doctor_reports_missing_listeners_only_if_disconnected_replicas_are_known(
     healthy: Facts,
 ) -> None:
     facts = copy.deepcopy(healthy)

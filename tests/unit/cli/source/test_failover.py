@@ -102,7 +102,9 @@ def test_failover_waits_while_the_old_source_has_unfetched_transactions(
     assert first(api) == "h:1"
 
 
-def test_the_accept_options_are_stored_with_the_failover_choice(api: RunningApi) -> None:
+def test_failover_command_stores_accept_unproven_and_validates_accept_errant(
+    api: RunningApi,
+) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
     receiver, has = api.pair.n1.receiver, GtidSet.parse(f"{A}:1-5")
     api.pair.shared.state.executed = has
@@ -281,7 +283,7 @@ def test_failover_does_not_fall_back_to_a_node_of_another_cluster(
     assert first(api) == "h:1"
 
 
-def test_an_unanswered_change_request_is_not_reported_as_having_changed_nothing(
+def test_failover_without_a_reply_reports_that_its_outcome_is_unknown(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = lose_first_member(monkeypatch, api, at="PUT")

@@ -36,7 +36,7 @@ def given_up(api: RunningApi, log: RelayNode, monkeypatch: pytest.MonkeyPatch) -
     return bodies
 
 
-def test_give_up_prints_the_changes_of_the_transactions_before_its_result(
+def test_give_up_command_prints_the_row_changes_of_the_discarded_transactions(
     given_up: list[Any], capsys: Captured
 ) -> None:
     stray = str(gtids("a:8-9"))

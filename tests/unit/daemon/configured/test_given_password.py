@@ -80,7 +80,9 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield Node(directory)
 
 
-async def test_a_changed_password_file_is_applied_only_once(node: Node) -> None:
+async def test_changed_password_file_does_not_override_a_password_set_later_by_command(
+    node: Node,
+) -> None:
     """After a restart or while running; then whoever changes the log has the last word."""
     node.log.text = "one"
     assert await node.start("one") == ""
@@ -117,7 +119,7 @@ async def test_a_password_file_seen_for_the_first_time_does_not_override_the_sto
     assert node.log.text == "argument"
 
 
-async def test_a_refused_password_is_not_retried_while_the_stored_password_works(
+async def test_rejected_new_source_password_is_not_retried_while_the_stored_password_works(
     node: Node, autojump_clock: object
 ) -> None:
     """It is not tried again while the stored one works, because servers lock users."""
@@ -136,7 +138,7 @@ async def test_a_refused_password_is_not_retried_while_the_stored_password_works
     assert node.log.text == "new"
 
 
-async def test_a_password_change_in_the_log_cancels_the_retry_of_a_refused_password(
+async def test_password_set_by_command_cancels_retries_of_a_rejected_password_file(
     node: Node, autojump_clock: object
 ) -> None:
     """It is the later one."""

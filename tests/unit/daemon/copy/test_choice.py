@@ -15,7 +15,7 @@ from kingbus.daemon.copy.choice import DonorStatus, is_copy_worthwhile, rank_don
         pytest.param(1, 10_000, 9000, True, id="away for long"),
     ],
 )
-def test_log_copy_from_a_donor_is_chosen_only_if_the_member_is_far_enough_behind(
+def test_member_copies_the_log_from_a_peer_only_if_it_is_far_enough_behind(
     first: int, theirs: int, own: int, expected: bool
 ) -> None:
     assert (

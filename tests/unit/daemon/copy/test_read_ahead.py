@@ -139,7 +139,7 @@ async def test_read_ahead_stops_at_its_buffer_limit_when_the_consumer_stalls(
     assert len(donor.asked) == taken + BUFFERED_READS_MAX
 
 
-async def test_planning_a_file_again_discards_its_read_ahead_data(
+async def test_replanning_a_file_copy_discards_its_prefetched_data(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(FAR, count=2, size=CHUNK_BYTES)
@@ -162,7 +162,7 @@ async def test_read_ahead_returns_earlier_data_before_raising_a_later_error(
             await reads.take()
 
 
-async def test_empty_reply_from_the_donor_raises_unfit_offer_error(
+async def test_empty_read_reply_during_a_log_copy_raises_an_error_naming_the_file(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(NEAR)

@@ -71,7 +71,7 @@ async def test_members_with_and_without_custom_certificate_files_can_communicate
         await exchange(a, b)
 
 
-async def test_non_member_clients_are_shown_the_operators_certificate(tmp_path):
+async def test_peer_port_presents_the_configured_certificate_to_non_member_clients(tmp_path):
     """A scanner or a client that knows the operator's authority, and its host's name."""
     async with members(files={"a": files_of(tmp_path / "a")}, a=KEY, b=KEY) as (_, a, _b):
         context = ssl.create_default_context(cadata=OTHER_AUTHORITY.certificate())
@@ -128,7 +128,9 @@ async def test_removed_member_is_told_of_its_removal_when_using_custom_certifica
 
 
 @pytest.mark.parametrize("shown", ["no certificate", "a client's", "a member's"])
-async def test_only_peers_with_a_member_certificate_receive_the_membership_proof(tmp_path, shown):
+async def test_proof_of_cluster_membership_is_sent_only_to_peers_with_a_member_certificate(
+    tmp_path, shown
+):
     """Whoever else had it could pose as the member with the files' key."""
     authority = Authority.of(KEY)
     async with members(files={"a": files_of(tmp_path / "a")}, a=KEY, b=KEY) as (cluster, a, b):

@@ -40,7 +40,7 @@ async def test_members_communicate_whether_or_not_the_peer_has_the_cluster_key(o
         await exchange(a, b)
 
 
-async def test_a_cluster_key_received_after_startup_is_used_for_later_calls():
+async def test_cluster_key_received_after_startup_is_used_for_later_peer_tls_connections():
     async with members(a=None, b=KEY) as (_, a, b):
         await exchange(a, b)
         a.secret = OTHER_KEY  # only to see that it is used from now on
@@ -195,7 +195,7 @@ async def test_new_member_without_a_certificate_may_only_request_the_cluster_key
         assert not a.heard.messages
 
 
-async def test_a_dialled_peer_must_have_the_expected_certificate():
+async def test_outgoing_peer_connection_fails_if_the_certificate_names_another_member():
     """Whatever it says of itself, its certificate counts."""
     async with members(a=KEY, b=KEY) as (_, a, b):
         security = b.transport._security
@@ -297,7 +297,7 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
         )
 
 
-async def test_the_dial_back_to_a_node_that_joins_is_encrypted(nursery):
+async def test_leaders_reachability_check_of_a_joining_node_uses_tls(nursery):
     """Also by a leader that speaks plainly it is found."""
     listener = await open_listener("127.0.0.1", 0)
     security = PeerTls(None, secret=lambda: None)

@@ -83,7 +83,7 @@ async def test_certificates_are_not_required_while_a_member_runs_an_older_versio
     assert (log.trust.is_required, len(log.trust.lacking())) == (False, 3)
 
 
-def test_a_member_keeps_announcing_its_certificate_while_another_member_is_new():
+def test_member_advertises_tls_support_even_while_other_members_have_no_certificate():
     log = Log()
     log.announce(IDS[0], peer_tls=True)
     assert log.trust.should_announce_tls(IDS[0])
@@ -91,7 +91,7 @@ def test_a_member_keeps_announcing_its_certificate_while_another_member_is_new()
     assert set(log.trust.newcomers()) == set(IDS[1:])
 
 
-def test_a_member_that_has_already_participated_cannot_get_the_key_as_a_newcomer():
+def test_only_members_never_seen_before_may_fetch_the_cluster_key_without_a_certificate():
     """Whatever the log says here: it may be that of a snapshot, or this member's own is missing."""
     log = Log()
     log.heard = {IDS[0]}
@@ -100,14 +100,14 @@ def test_a_member_that_has_already_participated_cannot_get_the_key_as_a_newcomer
     assert not log.trust.newcomers()
 
 
-def test_a_joined_node_requires_peer_tls_before_the_log_confirms_the_requirement():
+def test_newly_joined_node_requires_peer_tls_before_it_has_replayed_the_raft_log():
     log = Log(assumed=True)
     assert log.trust.is_required
     log.state.peer_tls = PeerTls(required=True)
     assert log.trust.is_required
 
 
-def test_an_older_snapshot_does_not_disable_required_peer_tls():
+def test_older_snapshot_does_not_turn_off_the_peer_tls_requirement():
     log = Log()
     assert not log.trust.is_required
     log.state.peer_tls = PeerTls(required=True)

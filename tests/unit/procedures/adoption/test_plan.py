@@ -67,22 +67,22 @@ def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **f
         (channel(MIDDLE), Origin.UNKNOWN),
     ],
 )
-def test_channel_origin_is_identified_by_its_gtids_and_not_by_its_address(found, origin):
+def test_replica_channels_upstream_is_identified_by_gtids_not_by_address(found, origin):
     assert found.origin is origin
 
 
-def test_channel_of_unknown_origin_blocks_only_the_creation_of_a_new_channel():
+def test_replica_channel_with_unknown_upstream_blocks_only_adding_a_new_channel():
     leftover = channel("", name="old", receives="No", applies=False)
     with pytest.raises(KingbusError, match="may or may not bring"):
         planned(leftover)
     assert planned(channel(SOURCE), leftover).name == ""
 
 
-def test_a_new_channel_leaves_the_default_channel_of_another_source_alone():
+def test_adoption_adds_a_named_channel_if_the_default_channel_uses_another_source():
     assert planned(channel(OTHER, f"{OTHER}:1-3")).name == "kingbus"
 
 
-def test_duplicate_channel_is_removed_unless_its_delay_filters_or_gtids_differ():
+def test_adoption_removes_a_duplicate_channel_unless_its_delay_filters_or_gtids_differ():
     relayed, old = channel(RELAY, name="kingbus"), channel(MIDDLE, f"{SOURCE}:1-20")
     assert planned(relayed, old).duplicates == [old]
     with pytest.raises(KingbusError, match="differ in delay or filters"):
@@ -101,7 +101,7 @@ def test_adoption_refuses_a_replica_whose_source_has_diverged_from_the_relays():
         planned(shard, applied=10, wish=replace(WISH, may_promote=False))
 
 
-def test_a_delayed_replica_of_the_relay_keeps_a_backlog_that_the_relay_has_purged():
+def test_adoption_keeps_a_delayed_replicas_relay_logs_if_the_relay_purged_those_gtids():
     delayed = channel(RELAY, f"{SOURCE}:1-20", delay=3600)
     assert Step.POINT not in planned(delayed, applied=5, purged=10).changes
     with pytest.raises(KingbusError, match="cannot send"):
@@ -115,14 +115,14 @@ def test_working_replica_is_not_repointed_to_a_relay_with_a_stopped_receiver():
     assert Step.POINT in planned(stranded, relay={"status": "connecting"}).changes
 
 
-def test_missing_purged_gtids_make_a_replica_wait_and_a_restored_backup_fail():
+def test_adoption_waits_for_a_replica_lacking_purged_gtids_but_fails_a_restored_backup():
     with pytest.raises(NotYetError, match=f"{SOURCE}:6-10"):
         planned(channel(SOURCE), applied=5, purged=10)
     with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):
         planned(applied=5, purged=10)
 
 
-def test_a_channel_to_the_relay_keeps_its_user_unless_the_login_is_refused():
+def test_adoption_keeps_the_replicas_replication_user_unless_its_login_is_refused():
     lost = channel(RELAY, receives="Connecting", receive_error=ThreadError(2003, "no route"))
     refused = channel(RELAY, receives="Connecting", receive_error=ThreadError(1045, "denied"))
     assert Step.POINT not in planned(channel(RELAY)).changes
@@ -130,7 +130,7 @@ def test_a_channel_to_the_relay_keeps_its_user_unless_the_login_is_refused():
     assert not planned(refused).keeps_login
 
 
-def test_a_former_source_is_fenced_and_must_have_no_stranded_transactions():
+def test_old_source_is_adopted_by_rejoin_only_if_it_has_no_errant_transactions():
     former = {"retired": frozenset({OWN})}
     assert Step.REJOIN in planned(relay=former).changes
     with pytest.raises(OwnTransactionsError):

@@ -33,7 +33,7 @@ def view(reach="lost", *, state="", candidate="b:1", obstacle="", since=None, re
     }
 
 
-def test_guard_promotes_only_an_eligible_candidate_after_a_source_with_safe_commits_dies():
+def test_guard_promotes_an_eligible_candidate_only_if_the_dead_source_had_safe_commits():
     """And then it does, unless another promotion has to be called off first."""
     for reach, state, begun, obstacle, since, standings, failed in itertools.product(
         ("heard", "reached", "lost", "unknown"),
@@ -85,7 +85,7 @@ def test_guard_promotes_only_an_eligible_candidate_after_a_source_with_safe_comm
         (view("heard", obstacle="not safe"), (), Action(Do.WATCH)),
     ],
 )
-def test_the_guard_chooses_the_expected_action_for_each_state(now, failed, wanted):
+def test_guard_decides_to_wait_or_promote_based_on_source_and_candidate_state(now, failed, wanted):
     assert decide(now, [UNFIT, BEHIND, FIT], cool_down=COOL_DOWN, failed=failed) == wanted
 
 
@@ -103,7 +103,7 @@ def test_the_guard_reports_in_advance_why_a_failover_would_not_work(now, standin
     assert not ready and words in why
 
 
-def test_the_guard_waits_for_a_lost_source_unless_the_source_has_lost_commits():
+def test_patient_guard_waits_for_an_unreachable_source_unless_the_source_lost_commits():
     assert decide(view(), [FIT], cool_down=0, is_patient=True).do is Do.WATCH
     rolled_back = view() | {"lost_commits": "lacks commits"}
     assert decide(rolled_back, [FIT], cool_down=0, is_patient=True).do is Do.PROMOTE
@@ -163,7 +163,9 @@ def tended(now, entry, facts):
         ({"semi_sync": False}, {"semi_sync": OFF}, Do.OPEN),
     ],
 )
-def test_a_restarted_source_gets_semi_sync_before_it_is_made_writable(now, facts, wanted):
+def test_guard_enables_semi_sync_on_a_restarted_source_before_making_it_writable(
+    now, facts, wanted
+):
     assert tended(now, {"address": "a:1", "role": "source"}, {"semi_sync": ON} | facts) is wanted
 
 
@@ -178,12 +180,14 @@ def test_a_restarted_source_gets_semi_sync_before_it_is_made_writable(now, facts
         ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, Do.NOTE_START),
     ],
 )
-def test_a_source_is_made_writable_unless_an_operator_may_have_set_read_only(entry, facts, wanted):
+def test_guard_makes_the_source_writable_unless_an_operator_may_have_set_read_only(
+    entry, facts, wanted
+):
     source = {"address": "a:1", "role": "source"} | entry
     assert tended({}, source, {"semi_sync": ON} | facts) is wanted
 
 
-def test_a_candidate_with_a_long_backlog_is_promoted_but_is_not_called_ready():
+def test_guard_promotes_a_lagging_candidate_but_does_not_report_it_as_ready():
     slow = replace(BEHIND, seconds_behind=300)
     assert decide(view(), [slow], cool_down=0) == Action(Do.PROMOTE, "c:1")
     assert readiness(view("heard"), [slow], cool_down=0)[0] == ""
@@ -211,7 +215,7 @@ def test_a_candidate_with_a_long_backlog_is_promoted_but_is_not_called_ready():
         (LOST | {"held": "confirmed"}, {"links": (), "guards": frozenset()}, Do.FENCE),
     ],
 )
-def test_every_server_other_than_the_source_is_made_a_read_only_replica(entry, facts, wanted):
+def test_guard_turns_every_server_except_the_source_into_a_read_only_replica(entry, facts, wanted):
     assert tended({}, {"address": "b:1"} | entry, {"links": (RUNS,)} | facts) is wanted
 
 
@@ -231,7 +235,9 @@ def test_every_server_other_than_the_source_is_made_a_read_only_replica(entry, f
         ("5.7.44", view("heard", state="begun", candidate="c:1"), {}, Do.WATCH),
     ],
 )
-def test_a_replica_that_cannot_reach_its_only_node_is_moved(version, now, link, wanted):
+def test_guard_repoints_a_replica_that_cannot_connect_to_its_only_relay_node(
+    version, now, link, wanted
+):
     stuck = replace(RUNS, receives="Connecting", receive_error=ThreadError(2003), is_by_gtid=True)
     facts = {"dialect": Dialect.of_server(version), "links": (replace(stuck, **link),)}
     assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted

@@ -74,7 +74,7 @@ def unread_after(log: str, *, turn: int = 1) -> str:
         ("UPDATE\xa0t\xa0SET a = 9", "logged as statements"),
     ],
 )
-def test_statements_that_may_change_the_table_indirectly_are_reported(
+def test_undo_reports_later_statements_that_may_have_changed_the_table_indirectly(
     log: str, reason: str
 ) -> None:
     assert reason in unread_after(log)
@@ -92,5 +92,5 @@ def test_statements_that_may_change_the_table_indirectly_are_reported(
         "CREATE TABLE hidden.n (a INT); DELETE FROM hidden.n; DROP TABLE hidden.n",
     ],
 )
-def test_statements_on_unrelated_plain_tables_are_not_reported(log: str) -> None:
+def test_undo_ignores_later_statements_on_unrelated_tables(log: str) -> None:
     assert not unread_after(log)

@@ -68,7 +68,7 @@ def test_column_positions_are_mapped_through_alter_table(
     assert mapped(script, has_create=has_create).places == places
 
 
-def test_columns_that_may_have_swapped_types_need_the_create_table_statement() -> None:
+def test_ambiguous_column_reordering_is_resolved_only_with_the_create_table_statement() -> None:
     script = "MODIFY v TEXT FIRST; MODIFY b BIGINT"
     with pytest.raises(AlteredError, match="where column v stood"):
         mapped(script)
@@ -118,7 +118,7 @@ def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown()
         ("MODIFY e ENUM('x','y','z')", ["NULL", "0"], ["1", "2"]),
     ],
 )
-def test_only_ambiguous_values_depend_on_an_unknown_former_column_definition(
+def test_unknown_old_column_definition_affects_only_values_that_could_be_misread(
     script, certain, ambiguous
 ) -> None:
     (unknown,) = mapped(script).unknown_definitions
@@ -134,7 +134,7 @@ def test_lossy_column_type_changes_report_which_values_are_lost(script: str, los
     assert list(filter(pattern.fullmatch, ["-1", "0", "1", "NULL"])) == [lost]
 
 
-def test_added_column_is_assumed_to_hold_the_default_it_was_added_with() -> None:
+def test_undo_assumes_a_column_added_later_holds_its_original_default() -> None:
     found = mapped(
         "ADD x INT DEFAULT 1, ADD y TEXT, ADD z INT NOT NULL, ADD n DATETIME DEFAULT NOW(),"
         " ADD s SERIAL; CHANGE x w BIGINT DEFAULT 2; ALTER z SET DEFAULT 3"

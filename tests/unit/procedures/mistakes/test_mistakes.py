@@ -32,7 +32,7 @@ def kept(data: bytes) -> list[bytes]:
     return [each[-1:] for run in mistake.runs(Table("s", "t")) for each in run.events]
 
 
-def test_rows_that_were_rolled_back_to_a_savepoint_do_not_count() -> None:
+def test_undo_ignores_row_events_rolled_back_to_a_savepoint() -> None:
     save = event(EventType.QUERY, bytes(14) + b"SAVEPOINT `p`")
     back = event(EventType.QUERY, bytes(14) + b"ROLLBACK TO `P`")
     assert kept(rows(b"a") + save + rows(b"b") + back + rows(b"c")) == [b"a", b"c"]

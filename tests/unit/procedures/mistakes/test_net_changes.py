@@ -40,7 +40,7 @@ def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
     assert sorted(rows) == list(original.values())
 
 
-def test_an_interleaved_change_by_another_transaction_is_kept_or_is_a_conflict() -> None:
+def test_undo_keeps_concurrent_changes_to_other_columns_and_flags_same_column_conflicts() -> None:
     first = (["1", "a", "b"], ["1", "x", "b"])
     (kept,) = KeyedRowTracker([0]).changes([first, (["1", "x", "theirs"], [])])
     assert kept == Change(["1", "a", "theirs"], [])
@@ -89,7 +89,9 @@ def history(text: str) -> list[Step]:
         ("1ab> <1ab 1ab<", LaterOutcome.LEFT),
     ],
 )
-def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: LaterOutcome) -> None:
+def test_undo_classifies_each_row_by_what_later_transactions_did_to_it(
+    steps: str, fate: LaterOutcome
+) -> None:
     assert [each.fate for each in KeyedRowTracker([0]).changes(history(steps))] == [fate]
 
 
@@ -110,7 +112,7 @@ def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> Non
     ]
 
 
-def test_an_unrelated_row_that_reuses_an_affected_key_is_tracked_separately() -> None:
+def test_undo_tracks_a_new_row_that_reuses_a_deleted_rows_key_as_a_separate_row() -> None:
     first, second = KeyedRowTracker([0]).changes(history(">4a 4a~ ~4z 4z>"))
     assert first.is_broken
     assert second == Change(["4", "z"], [])

@@ -67,7 +67,7 @@ def test_transactions_are_selected_by_connection_table_and_large_gtid_sets(
         selected(api, connection="9")
 
 
-def test_a_selection_that_may_be_incomplete_or_ambiguous_is_an_error(
+def test_undo_rejects_a_transaction_selection_that_may_be_incomplete_or_ambiguous(
     api: RunningApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hold(api, before="b:1-10", restarts=True)

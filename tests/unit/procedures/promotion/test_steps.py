@@ -288,7 +288,7 @@ def test_old_source_address_is_identified_before_and_after_the_source_change(
 @pytest.mark.parametrize(
     ("own", "predecessors", "known"), [("OFF", "ON", "OFF"), ("", "ON", "ON"), ("", "OFF", "")]
 )
-def test_semi_sync_settings_of_an_earlier_demoted_source_are_not_used_for_the_old_source(
+def test_promotion_does_not_take_semi_sync_settings_from_an_earlier_demoted_source(
     own: str, predecessors: str, known: str
 ) -> None:
     status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": True}
@@ -328,7 +328,7 @@ def following(
         (ALONE, [ELSEWHERE], []),
     ],
 )
-def test_upstream_links_exclude_channels_that_replicate_unrelated_data(
+def test_promotion_ignores_candidate_channels_that_replicate_unrelated_data(
     relay: RelayState, links: list[ReplicaStatus], wanted: list[ReplicaStatus]
 ) -> None:
     assert list(list_channels_to_other_primaries(relay, new(*links))) == wanted
@@ -348,7 +348,7 @@ def test_upstream_links_exclude_channels_that_replicate_unrelated_data(
         (StepKind.CUT, {}, {"guards": READ_ONLY}),
     ],
 )
-def test_candidates_upstream_server_is_fenced_and_drained_first(
+def test_promotion_first_fences_and_drains_the_server_the_candidate_replicates_from(
     relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
@@ -426,7 +426,7 @@ def test_harmless_replication_filters_do_not_block_promotion() -> None:
 
 
 @pytest.mark.parametrize("reach", [Reachability.LOST, Reachability.GONE])
-def test_a_source_that_died_while_commits_were_not_safe_needs_accept_loss(
+def test_promotion_needs_accept_loss_if_the_source_died_while_semi_sync_was_off(
     reach: Reachability,
 ) -> None:
     now = scene(
@@ -447,7 +447,7 @@ def test_guard_aborts_promotion_if_the_old_source_returns_even_as_read_only() ->
         next_step(restarted)
 
 
-def test_a_lost_source_that_answers_again_without_its_data_is_replaced() -> None:
+def test_promotion_continues_if_the_old_source_comes_back_with_its_data_wiped() -> None:
     now = scene(relay=replace(RELAY, status="error", is_rolled_back=True), is_cut_off=True)
     reused = partial(old, executed=upto(12), semi_sync=OFF)
     assert next_step(replace(now, old=reused())).kind is StepKind.FENCE
@@ -476,7 +476,7 @@ def test_source_with_too_many_connections_is_not_considered_dead() -> None:
     ],
 )
 @pytest.mark.parametrize("is_late", [False, True])
-def test_old_source_is_fenced_only_if_the_candidate_will_catch_up_in_time(
+def test_promotion_fences_the_old_source_only_if_the_candidate_can_catch_up_in_time(
     rate: float, seconds_left: float, kind: StepKind, is_late: bool
 ) -> None:
     """At the relay's source, and at a server that only the candidate replicates from."""
@@ -496,7 +496,7 @@ def test_old_source_is_fenced_only_if_the_candidate_will_catch_up_in_time(
         (True, "connecting", None, StepKind.WAIT),
     ],
 )
-def test_only_unconfirmed_commits_may_be_left_behind_on_a_disconnected_source(
+def test_promotion_abandons_transactions_on_the_old_source_only_if_never_acknowledged(
     is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: StepKind
 ) -> None:
     """It is made read-only all the same."""

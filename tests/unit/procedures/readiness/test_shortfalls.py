@@ -31,7 +31,7 @@ def test_readiness_step_fails_when_a_prerequisite_step_fails() -> None:
     assert unready(judge_readiness_by_step((), [shared], {}, {})) == [Step.SEMI_SYNC, Step.FAILOVER]
 
 
-def test_advisory_shortfalls_do_not_make_any_step_unready() -> None:
+def test_advisory_findings_do_not_fail_the_readiness_check() -> None:
     advice = [Shortfall(step=step, text="it could be better", is_advice=True) for step in Step]
     assert unready(judge_readiness_by_step(advice, advice, {"a:1": advice}, {})) == []
 

@@ -196,11 +196,11 @@ def test_the_binlog_position_is_read_from_a_backup_without_gtids(text: str) -> N
 @pytest.mark.parametrize(
     "text", ["", "\n", "{}", "{", "-- MySQL dump 10.13\nCREATE TABLE t (a INT);\n"]
 )
-def test_unrelated_text_yields_no_backup_state(text: str) -> None:
+def test_backup_parser_returns_none_for_text_without_gtids_or_a_binlog_position(text: str) -> None:
     assert parse_backup_text(text) is None
 
 
-def test_a_gtid_set_dumped_after_the_tables_is_not_trusted() -> None:
+def test_gtid_set_written_at_the_end_of_a_mysqldump_is_not_trusted() -> None:
     """The source wrote while they were read; the position is that of the rows."""
     said = parse_backup_text(MYSQLDUMP_5_7)
     assert said == BackupState(

@@ -91,7 +91,7 @@ def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
     checks.check(replace(facts, replication=ours), names_backup=False)
 
 
-def test_mariadb_without_binary_logs_is_refused_unless_its_backup_is_named() -> None:
+def test_mariadb_recovery_target_without_binlogs_is_refused_unless_a_backup_is_specified() -> None:
     """A source that once was a replica still has the position from before its promotion."""
     checks.check(RESTORED_MARIADB, names_backup=False)
     facts = replace(RESTORED_MARIADB, tables=3, purged=GtidSet.parse("0-1-6"))
@@ -100,7 +100,7 @@ def test_mariadb_without_binary_logs_is_refused_unless_its_backup_is_named() -> 
         checks.check(facts, names_backup=False)
 
 
-def test_a_server_in_the_middle_of_a_recovery_is_not_a_live_replica() -> None:
+def test_server_replicating_as_a_recovery_user_is_accepted_as_a_recovery_target() -> None:
     ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1", receives="Yes", applies=True)
     checks.check(replace(RESTORED, replication=ours), names_backup=False)
 
@@ -152,7 +152,7 @@ def test_target_sharing_a_server_id_with_any_mariadb_source_is_refused() -> None
         ),
     ],
 )
-def test_the_gtid_set_of_a_named_backup_is_set_on_the_server(
+def test_recovery_sets_the_target_servers_gtid_state_from_the_backups_gtid_set(
     facts: TargetStatus, executed: str, statements: list[str]
 ) -> None:
     backup = GtidSet.parse(f"{SOURCE}:1-6")
@@ -162,7 +162,7 @@ def test_the_gtid_set_of_a_named_backup_is_set_on_the_server(
     )
 
 
-def test_a_server_with_transactions_that_the_named_backup_lacks_is_refused() -> None:
+def test_recovery_refuses_a_server_with_transactions_that_are_not_in_the_backup() -> None:
     with pytest.raises(TargetError, match=f"not in the backup: {SOURCE}:5-6"):
         checks.backup_gtid_statements(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
 
@@ -238,7 +238,7 @@ def test_gtids_of_a_server_restored_from_an_older_backup_are_not_reset_to_a_newe
         (None, "1-8", "", "left out transactions, and the relay no longer knows which"),
     ],
 )
-def test_transactions_skipped_by_an_earlier_run_must_be_skipped_again(
+def test_resumed_recovery_must_skip_the_same_gtids_as_the_earlier_run(
     earlier: str | None, executed: str, wanted: str, why: str
 ) -> None:
     """The server counts it as executed, so nothing else would tell that it is missing."""
@@ -323,7 +323,7 @@ def had(numbers: str) -> GtidSet:
         (None, "1-9", Step.REACHED),
     ],
 )
-def test_the_next_step_follows_from_the_replica_status_and_the_executed_gtids(
+def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
     replication: ReplicaStatus | None, executed: str, step: Step
 ) -> None:
     assert steps.next_step(STAGE, replication, had(executed)) is step
@@ -393,7 +393,7 @@ def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> Non
     assert again == said[8:]
 
 
-def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() -> None:
+def test_mariadb_recovery_skips_transactions_by_advancing_gtid_slave_pos() -> None:
     dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
     stage = replace(
         STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")

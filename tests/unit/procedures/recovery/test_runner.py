@@ -83,7 +83,9 @@ def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
     assert len(server.asked) == listens
 
 
-def test_skipping_a_servers_very_next_transaction_needs_no_relay_account(api: RunningApi) -> None:
+def test_skipping_the_first_transaction_after_the_backup_needs_no_replication_user(
+    api: RunningApi,
+) -> None:
     """There may be nothing before it in the log, so no log could end there."""
     server, passed = Loaded(), parse_single_gtid("0-1-5")
     server.dialect = Dialect.of("mariadb", "11.8.3-MariaDB")

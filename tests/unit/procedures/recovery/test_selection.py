@@ -32,7 +32,7 @@ def test_resumed_partial_recovery_requires_the_same_table_selection(only: list[s
         ({"later_names": {"a.old": "a.t"}}, ["old"], ""),
     ],
 )
-def test_a_name_that_may_belong_to_a_selected_table_causes_a_caution(
+def test_recovery_warns_about_table_names_that_may_be_a_renamed_selected_table(
     survey: dict, names: list[str], caution: str
 ) -> None:
     tables = [Table("a", name) for name in names]
@@ -40,7 +40,7 @@ def test_a_name_that_may_belong_to_a_selected_table_causes_a_caution(
     assert [caution in each for each in found] == ([True] if caution else []), found
 
 
-def test_the_table_selection_may_change_until_a_transaction_is_applied() -> None:
+def test_recovery_table_selection_can_change_until_the_first_transaction_is_applied() -> None:
     assert selection.filter_start_gtids(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
     assert selection.filter_start_gtids(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
 
@@ -65,7 +65,7 @@ def test_foreign_keys_between_selected_and_unselected_tables_are_refused(
     assert hint in refused.value.hint
 
 
-def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
+def test_recovery_finds_all_tables_required_through_foreign_keys_in_one_pass() -> None:
     ties = ("items", "orders", "CASCADE"), ("orders", "users", "SET NULL")
     ties += ("users", "towns", "RESTRICT"), ("bills", "orders", "RESTRICT"), ("x", "y", "CASCADE")
     keys = parse_foreign_keys(
@@ -128,7 +128,7 @@ def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason(
     assert second.endswith("a rename")
 
 
-def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -> None:
+def test_recovery_never_auto_adds_an_excluded_table_and_suggests_removing_the_exclusion() -> None:
     patterns, tables = TablePatterns.parse("a.*,!a.p*,!a.x"), [Table("a", "c"), Table("a", "p")]
     keys = parse_foreign_keys(
         [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
@@ -154,7 +154,7 @@ def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -
         selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)
 
 
-def test_a_table_that_is_excluded_in_the_wrong_case_is_not_added_again_and_again() -> None:
+def test_parent_table_excluded_in_different_letter_case_is_not_reported_as_required() -> None:
     keys = parse_foreign_keys(
         [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
     )

@@ -37,7 +37,7 @@ WRITTEN = ServerRun(times={200}, was_relayed=False)
         ([replace(CRASHED, groups=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],
 )
-def test_commits_count_as_unconfirmed_only_if_semi_sync_is_known_to_have_been_on(
+def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_provably_on(
     runs, version, semi_sync, expected
 ):
     facts = Facts(

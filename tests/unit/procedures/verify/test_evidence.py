@@ -27,7 +27,7 @@ def test_changing_counter_column_does_not_hide_a_mismatch_in_another_column():
     assert judged(samples, width=2).different == {KEY: [1]}
 
 
-def test_a_row_that_keeps_changing_at_only_one_server_is_different():
+def test_verify_reports_a_frequently_updated_row_that_exists_on_only_one_server():
     evidence = judged([rows(None, (n,)) for n in range(SAMPLES_TO_PROVE_DIFFERENCE)])
     assert (list(evidence.different), evidence.absent_at) == ([KEY], {KEY: 0})
 
@@ -46,7 +46,7 @@ def test_with_statement_logging_rows_match_only_at_a_common_binlog_position():
     assert not judged([*passing, passing[-1]], logs_rows=False).undecided
 
 
-def test_idle_source_needs_only_three_samples_to_confirm_a_difference():
+def test_verify_needs_only_three_samples_to_confirm_a_difference_on_an_idle_source():
     evidence = Evidence([KEY], 1, logs_rows=True)
     for _ in range(3):
         assert not evidence.different
