@@ -1,11 +1,10 @@
-"""`python -m kingbus` and the installed `kingbus` command start here.
+"""The entry point of `python -m kingbus` and of the installed `kingbus` command.
 
-Before anything else is imported, for the commands that run a node:
-
-* A signal ends the process cleanly; nothing is open yet that would have to be closed.
-* The garbage collector is off, because it would examine everything that is imported again and
-  again, which takes a tenth of the time. `daemon.process` switches it on.
-* All threads share one heap, because libraries start threads when they are imported.
+For the commands that start a cluster node (`run` and `join`), the process is prepared before any
+other import. SIGTERM and SIGINT exit at once, because no file is open yet. The garbage collector is
+switched off until `daemon.process` enables it, because collections would take a tenth of the import
+time. All threads are limited to one malloc arena, which must happen before imported libraries start
+threads.
 """
 
 import gc
@@ -17,8 +16,9 @@ from contextlib import suppress
 _M_ARENA_MAX = -8
 """The parameter of mallopt(3) that limits the number of heaps (arenas)."""
 _CLI_GC_THRESHOLD = 100_000
-"""The garbage collector's threshold for commands that run no node. It is high because their start
-is mostly imports, and their start time matters during a failover.
+"""The garbage collector's threshold for client commands such as `kingbus status`. The high value
+avoids collections during imports, which speeds up the commands that an operator runs during a
+failover.
 """
 
 

@@ -4,7 +4,9 @@ import trio
 
 
 class Broadcast:
-    """`notify` wakes the tasks that are waiting; each of them checks its condition in a loop."""
+    """A reusable notification for trio tasks, like a condition variable without a lock. `notify`
+    wakes all waiting tasks, and each task should then check its own condition again.
+    """
 
     def __init__(self) -> None:
         self._event: trio.Event | None = None

@@ -1,7 +1,8 @@
-"""CRC32 as zlib computes it and MySQL appends it to events.
+"""Provides `crc32`, the checksum that zlib computes and that MySQL appends to binlog events.
 
-Uses ISA-L, which is ten times as fast as most systems' zlib on a batch where the processor has
-carry-less multiplication. A batch is checked several times on its way.
+The function comes from the ISA-L library, which is ten times as fast as most systems' zlib on
+processors with carry-less multiplication. Speed matters because the same binlog data is checksummed
+several times between the source and a replica.
 """
 
 from isal.isal_zlib import crc32

@@ -17,7 +17,9 @@ REPLACE_MEMBER_ADVICE = (
     "run `kingbus member replace NAME` at another member. Only if that succeeds, start this node "
     "on an empty data directory: otherwise the majority may need this one"
 )
-"""The advice for a member whose data cannot be used any more."""
+"""The recovery instructions that error messages give when a member's data directory is lost or
+damaged beyond repair.
+"""
 
 
 class KingbusError(Exception):
@@ -34,7 +36,8 @@ class KingbusError(Exception):
 
     def explain(self) -> str:
         """Return the message and the hint on one line, with control characters escaped."""
-        # Import this here, so that the Raft library can be used without the rest of kingbus.
+        # Import `kingbus.texts` only when needed, so that the Raft package, which imports this
+        # module, can be used without the rest of kingbus.
         from kingbus.texts import escape_and_truncate
 
         message = escape_and_truncate(str(self), EXPLANATION_CHARACTERS_MAX)

@@ -43,7 +43,9 @@ Logger = structlog.stdlib.BoundLogger
 
 
 def get_logger(layer: str) -> Logger:
-    """Return the logger of one layer. It may be used before `configure`, even during import."""
+    """Return the structured logger for one part of kingbus, such as "transport". The logger may be
+    used before `configure` is called, even during import.
+    """
     return cast("Logger", structlog.get_logger(f"kingbus.{layer}", layer=layer))
 
 

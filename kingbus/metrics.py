@@ -383,7 +383,9 @@ ADMIN_REQUESTS = _register_counter(
 
 
 class ReceiverMetrics:
-    """The metrics of one channel's receiver; the default channel's have no label."""
+    """The Prometheus metrics of the task that pulls binlogs from one channel's source. Named
+    channels use metrics with a `channel` label; the default channel's metrics have no such label.
+    """
 
     def __init__(self, channel: str = "") -> None:
         # The series are created now, not on first use, so that a receiver that is ending cannot

@@ -13,21 +13,26 @@ NEXT_LOGIN_FAILS_TEXT: Final = "the next connection to the source will fail"
 runs.
 """
 LOGIN_REFUSAL_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
-"""The problem codes of a refused login at the source. A receiver uses them for nothing else."""
+"""The problem codes which mean that the MySQL source refused kingbus's login. No other failure of
+the connection to the source uses these codes.
+"""
 TAKEOVER_UNREADY_CODE: Final = "takeover-unready"
-"""The problem code of a voter that has no spare connections open to a semi-sync source, which it
-needs to take over as leader.
+"""The problem code for a Raft voter that has no standby connections open to the semi-sync source.
+The voter needs those connections to take over quickly when the leader fails.
 """
 LOCKOUT_RISK_CODE: Final = "lockout-risk"
-"""The problem code of a semi-sync source at which the relay's user may not use the connection that
-is reserved for administrators.
+"""The problem code for a semi-sync source at which kingbus's MySQL user may not use the extra
+connection reserved for administrators. kingbus would be locked out once waiting commits fill
+max_connections.
 """
 SELF_REMOVAL_AUDIT_TEXT: Final = "started; this node cannot record the result after it has left"
 """The outcome that an audit line records when a node is asked to remove itself."""
 CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """The tolerated difference between clocks. The source reports its time only in whole seconds."""
 OTHER: Final = "member-warns"
-"""The problem code of a member's warning that needs no alert of its own."""
+"""The catch-all problem code for a cluster member's warning that has no specific code, and so no
+monitoring alert of its own.
+"""
 
 Severity: TypeAlias = Literal["warning", "degraded", "down"]
 
@@ -41,12 +46,16 @@ class Problem:
     subject: str = ""
     """The address of the server concerned; empty if the problem is the reporting member's own."""
     action: str = ""
-    """What to do, as a complete command or a short sentence, if `health.table` cannot know that.
+    """The fix for this problem, as a complete command or a short sentence. It is set only if the
+    generic fix for the problem's code in `health.table` is not specific enough.
 
-    Between members and in the API's `ProblemData`, this field has the released name `step`.
+    In messages between members and in the API's `ProblemData`, this field is called `step`, for
+    compatibility.
     """
     advice: str = ""
-    """A longer form of `action`, with the alternatives. `ProblemData` calls this field `action`."""
+    """A longer explanation of how to fix the problem, including alternatives. The admin API
+    (`ProblemData`) returns this text in its field `action`.
+    """
     cause: str = ""
     """The part of `text` that gives the reason, for modules that need it separately."""
     is_mild: bool = False

@@ -66,12 +66,14 @@ def quote_shell_word(value: object, *, keeps_backticks: bool = False) -> str:
     """
     text = str(value)
     if isinstance(value, PurePath) and text.startswith("-"):
-        # Put `./` before a path that begins with a dash, or it would be taken for an option.
+        # Put `./` before a path that begins with a dash, so that the printed command does not take
+        # the path for an option.
         text = f"./{text}"
     if text.isprintable() and (keeps_backticks or "`" not in text):
         return shlex.quote(text)
-    # Let the shell produce unprintable characters and backticks with printf. Written directly, the
-    # former would be escaped in the output, and a backtick would end the quoted command.
+    # Encode the value as octal escapes for the shell's printf. Written directly, unprintable
+    # characters would be mangled when the message is displayed, and a backtick would seem to end
+    # the command, which messages enclose in backticks.
     start = text.rstrip("\n")
     octal = "".join(
         chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}"
@@ -90,25 +92,31 @@ def _encode_file_name(text: str) -> bytes:
 
 
 def instance_seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
-    """Return the command that rebuilds a server, for use in advice."""
+    """Format the `kingbus instance seed` command that erases and rebuilds the database server at
+    `address`, for an error message to suggest.
+    """
     return (
         f"kingbus instance seed {quote_shell_word(address)} --as {quote_shell_word(user)} --erase"
     )
 
 
 def instance_add_command(address: str) -> str:
-    """Return the command that attaches a server to the relay, for use in advice."""
+    """Format the `kingbus instance add` command that makes the database server at `address` a
+    replica of the relay, for an error message to suggest.
+    """
     return f"kingbus instance add {quote_shell_word(address)} --as USER"
 
 
 def instance_verify_command(address: str) -> str:
-    """Return the command that compares a server's rows with the source's, for use in advice."""
+    """Format the `kingbus instance verify` command that compares the rows of the server at
+    `address` with the source's rows, for an error message to suggest.
+    """
     return f"kingbus instance verify {quote_shell_word(address)} --as USER"
 
 
 def source_reseeded_command(identity: str) -> str:
-    """Return the command by which an operator declares that a server which may have diverged was
-    rebuilt, for use in advice.
+    """Format the `kingbus source reseeded` command, for an error message to suggest. With that
+    command an operator declares that a server whose rows may have diverged has been rebuilt.
     """
     return f"kingbus source reseeded {quote_shell_word(identity)}"
 

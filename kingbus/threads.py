@@ -13,18 +13,21 @@ _T = TypeVar("_T")
 _U = TypeVar("_U")
 
 CONSECUTIVE_SLOW_WRITES_MAX = 3
-"""After this many slow writes in a row, the event loop stops waiting for writes, until a write is
-fast again.
+"""The event loop normally blocks briefly for each small Raft log write, to save a task switch.
+After this many writes in a row have exceeded `WRITE_WAIT_SECONDS_MAX`, the loop stops blocking
+until a write is fast again.
 """
 WRITE_WAIT_SECONDS_MAX = 0.002
 """The longest time for which the event loop blocks while it waits for a log write."""
 
 
 class Threads:
-    """Runs blocking calls in threads of its own, at most `threads` at a time; others wait.
+    """Runs blocking functions for trio tasks in worker threads, at most `threads` at a time;
+    further calls wait.
 
-    A cancelled caller waits for the end of its call, unless calls are `abandoned`. That is for
-    calls whose result is not needed and that may take longer than a stop.
+    A cancelled task normally waits until its function returns. With `abandoned`, the task is
+    cancelled at once and the function runs on unattended. Use that for calls whose result is not
+    needed and which could delay a shutdown.
     """
 
     def __init__(self, threads: int, *, abandoned: bool = False) -> None:
@@ -108,8 +111,9 @@ class WriterThread:
                 self._slow_writes + 1 if self.seconds > WRITE_WAIT_SECONDS_MAX else 0
             )
             self._is_writing = False
-            # Notify before releasing the lock, because afterwards the callback could belong to the
-            # next write.
+            # Call the waiting callback before signalling that the write has ended. After that
+            # signal the event loop may start the next write and register a new callback, which must
+            # not be called yet.
             if self._listeners:
                 self._notify_listener()
             self._ended.release()

@@ -37,7 +37,8 @@ def of_files(package: Path = _PACKAGE_DIRECTORY) -> str:
 
 @cache
 def program_version(package: Path = _PACKAGE_DIRECTORY) -> str:
-    """Return the version that pip has recorded beside the package, or else `of_files`.
+    """Return the kingbus version that pip has recorded next to the installed package or, if there
+    is no such record, a version with a digest of the package's files.
 
     importlib.metadata is not used, because it would also find the record of another copy, or a
     stale record of an editable installation.

@@ -126,9 +126,9 @@ def _pattern(text: str) -> Host:
             parts[-1] += re.escape(sign)
     whole = parts[0]
     if len(parts) > 1:
-        # Build the regular expression from atomic groups, which prevent slow backtracking. This is
-        # correct because the first match of the text between two % signs is as good as any later
-        # match.
+        # Translate each text between two % wildcards into an atomic regex group, so that a pattern
+        # with many wildcards cannot cause slow backtracking. No match is lost: taking the earliest
+        # occurrence leaves the most characters for the rest of the pattern.
         between = "".join(f"(?>.*?{part})" for part in parts[1:-1])
         whole += f"{between}.*{parts[-1]}"
     return Host(text, (4, -first, text), None, re.compile(whole))

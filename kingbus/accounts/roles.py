@@ -1,6 +1,7 @@
-"""Roles: the rights of an account as levels, for the API and the SQL prompt.
+"""Maps an account's rights to a role (read, replication, operate or admin), which decides what the
+account may do in the admin API and in SQL.
 
-Each role includes the previous ones. The record of each route names the role that it needs.
+Each role includes the lower roles. Each API route declares the lowest role that may call it.
 """
 
 from collections.abc import Collection
@@ -66,10 +67,12 @@ class Caller:
     role: Role
     account: str = ""
     by: str = ""
-    """How a caller without an account got access, for example with a token."""
+    """The label, such as `(token)`, that messages and the audit log show for a caller who has no
+    account name.
+    """
     channel: str = ""
     is_filtered: bool = False
-    """Whether the account may see only some tables."""
+    """Whether the caller's account was restricted to certain tables with `--tables`."""
 
     @property
     def name(self) -> str:

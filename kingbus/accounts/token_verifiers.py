@@ -1,7 +1,8 @@
-"""Verifiers of the admin API's tokens, with which a member checks a token that it does not have.
+"""Salted hashes of the admin API's tokens, which let a node check a token without having the token
+file.
 
-The verifiers are stored in the log, and people choose the tokens, so the verifiers are salted and
-slow to brute-force.
+The hashes are replicated in the Raft log. They use PBKDF2, because people choose the tokens and a
+weak token must be slow to brute-force.
 """
 
 import hashlib
@@ -15,7 +16,9 @@ from kingbus.accounts.roles import ADMIN_TOKEN, READ_TOKEN, Caller
 from kingbus.pb.command_pb2 import TokenVerifier
 
 _PBKDF2_ITERATIONS: Final = 100_000
-"""The number of PBKDF2 iterations. It is part of the log's format, and must not change."""
+"""The PBKDF2 iteration count for hashing admin API tokens. Do not change it, or the hashes already
+stored in the Raft log will no longer match.
+"""
 
 
 def make_token_verifier(token: bytes, *, salt: bytes, only_reads: bool) -> TokenVerifier:

@@ -26,8 +26,8 @@ REPLICATION = "replication"
 """The right to register as a replica, start dumps, and see binary logs and replicas."""
 
 ADMIN = "admin"
-"""The right to do everything but dumps: all that an operator may do, and to administer users and
-the cluster.
+"""The account right to administer users and the cluster. It includes the `operate` right, but not
+the right to read the binary log as a replica.
 """
 
 OPERATE = "operate"
@@ -76,9 +76,10 @@ RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
     "SUPER": frozenset({ADMIN}),
     "USAGE": _NO_RIGHTS,
 }
-"""The rights that MySQL's privileges give; several may give the same one. Privileges for tables
-give nothing, but are accepted, so that the GRANT statements in the manuals of CDC clients work and
-make nobody an administrator."""
+"""Maps each MySQL privilege in a GRANT statement to the kingbus rights that it gives. Table
+privileges such as SELECT are accepted but give no right, so that the GRANT statements from the
+manuals of change-data-capture tools work unchanged.
+"""
 
 _SHOW_GRANTS_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
     "PROCESS": (PROCESS,),
@@ -90,7 +91,9 @@ _SHOW_GRANTS_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
     "CONNECTION_ADMIN": (OPERATE,),
     "REPLICATION_SLAVE_ADMIN": (OPERATE,),
 }
-"""The privileges of SHOW GRANTS in MySQL's order, each with the rights that it is shown for."""
+"""The MySQL privileges that SHOW GRANTS can list, in MySQL's order. A privilege is listed if the
+user has one of the kingbus rights that it maps to.
+"""
 
 
 def rights_from_privileges(privileges: Iterable[str]) -> frozenset[str]:
@@ -197,10 +200,11 @@ class ServerUser:
         return (self.verifier, retained.verifier) == (other.verifier, others.verifier)
 
     def has_password_of(self, other: "ServerUser") -> bool:
-        """Return whether both users have the same password, as far as verifiers and digests can
-        show.
+        """Return whether `other` has this user's current or secondary password (RETAIN CURRENT
+        PASSWORD).
 
-        This user's secondary password counts too, because a login may have used it.
+        Only the stored hashes can be compared, so equal passwords with different salts are
+        recognized only if both users have an unsalted fast-login digest.
         """
         if self.retained is not None and self.retained.has_password_of(other):
             return True
@@ -212,12 +216,12 @@ class ServerUser:
 def new_user(
     name: str, password: str, rights: Iterable[str] = (REPLICATION,), *, native: bool = True
 ) -> command_pb2.User:
-    """Create a user in its stored form, which takes 50 ms. Raises VerifierError for an invalid
-    password.
+    """Hash a password and build the user record for the Raft log. Hashing takes 50 ms. Raises
+    VerifierError for an invalid password.
 
-    `native` allows `mysql_native_password`, which needs an unsalted digest in the log. The digest
-    for fast logins is then stored as well, so that a replica can log in with either plugin without
-    TLS or the server's public key, even after a restart.
+    With `native`, the unsalted digests for `mysql_native_password` and for the fast path of
+    `caching_sha2_password` are stored too. A replica can then log in with either plugin without TLS
+    or the server's public key, even after a restart.
     """
     salt = auth.make_salt(secrets.token_bytes(SALT_SIZE))
     verifier = auth.make_verifier(password.encode(), salt=salt, native=native)
@@ -397,17 +401,17 @@ class Users:
 
 
 class FailedLogins:
-    """Counts failed logins by address, and delays the answers. For IPv6 the /64 is counted.
+    """Slows down password guessing by counting failed logins per client address (per /64 for IPv6)
+    and delaying the replies.
 
-    Answers to correct passwords are delayed as well. Otherwise a delay would show that a guess is
+    Replies to correct passwords are delayed too, or else the delay would reveal that a guess is
     wrong.
 
-    Some tools repeat one refused login all the time: pt-online-schema-change takes the relay for a
-    replica, and tries the source's account there after every chunk. A scramble does not show that
-    the password is the same, because every connection has its own salt. So a repetition is
-    recognized by the process and the user's name, and is refused at once *without a look at the
-    password*. A client that only claims to be such a process learns nothing from that answer,
-    neither about the password nor about the user's existence.
+    Tools that repeat one refused login are not delayed. For example, pt-online-schema-change
+    mistakes the relay for a replica and tries the source's account after every chunk. Salted
+    scrambles cannot be compared between connections, so a repetition is recognized by client
+    process and user name, and is refused at once without checking the password. A client that poses
+    as such a tool therefore learns nothing about the password or the user's existence.
     """
 
     def __init__(self) -> None:
@@ -425,8 +429,9 @@ class FailedLogins:
             self._refused_at.popitem(last=False)
 
     def repeats_refused_login(self, host: str, user: str, process: str, *, now: float) -> bool:
-        """Return whether this login repeats a tool's refused login, and must be refused without
-        check or delay.
+        """Return whether the same client process recently failed to log in as this user, as
+        pt-online-schema-change does after every chunk. Such a login is refused again without a
+        password check or a delay.
         """
         refused_at = self._refused_at.get(_refused_login_cache_key(host, user, process))
         return refused_at is not None and now - refused_at < REFUSED_LOGIN_CACHE_SECONDS

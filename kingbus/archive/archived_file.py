@@ -56,16 +56,17 @@ ENTRY_PARSE_ERRORS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchivedFile:
-    """The catalogue entry of one archived binlog file.
+    """The metadata of one binlog file in the archive, as stored in the file's JSON catalogue entry.
 
-    `row` is the file's row in the relay state, and `size` is the number of bytes that the relay
-    received of the file. `chunks` has the stored size of each chunk, and `crcs` the CRC32 of each
-    uncompressed chunk. `before` and `after` are the executed GTID sets at the start and at the end
-    of the file.
+    `row` has the file's name, positions and times, and `size` is the number of bytes that the relay
+    received. The file is stored in chunks: `chunks` has the stored size of each, and `crcs` the
+    CRC32 of its uncompressed bytes. `before` and `after` are the executed GTID sets at the file's
+    start and end.
 
-    A file that exists only as `pieces` has no entry in the store yet, and may still be open. Such a
-    file is described up to the end of a complete transaction. Each piece counts as one chunk, and
-    `chunks` has the size of the part of each piece that is in use.
+    A file that is still being written is uploaded in small parts (`pieces`), and has no catalogue
+    entry until it is uploaded whole. It is described up to its last complete transaction. Each
+    piece then counts as one chunk, and `chunks` has the size of the part of each piece that is in
+    use.
     """
 
     row: FileRow
@@ -194,7 +195,9 @@ class ArchivedFile:
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
-        """Parse an entry. Raises DamagedError, also for an entry of a later version."""
+        """Parse the JSON catalogue entry of an archived binlog file. Raises DamagedError if the
+        entry is malformed, or has the format of a later kingbus version.
+        """
         try:
             fields: dict[str, Any] = json.loads(data)
             if fields["version"] != ENTRY_FORMAT_VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
@@ -220,19 +223,17 @@ class ArchivedFile:
             raise DamagedError(f"{key} is inconsistent: its chunks do not match the file's size")
         return file
 
-    # -- pieces -----------------------------------------------------------------------------
-
     def encode_piece(self, piece: Piece, data: bytes, compression: str) -> bytes:
-        """Encode a piece as an object for the store, with a header that describes the file up to
-        the end of that piece.
+        """Encode one uploaded part (piece) of a binlog file that is still open as an archive
+        object. The object's header holds the file's metadata up to the end of this piece.
         """
         fields = self._fields() | {"start": piece.start, "size": piece.end}
         fields["closed"] = self.row.closed
         for name in _FIELDS_OMITTED_FROM_PIECES:
             del fields[name]
         if piece.start:
-            # Omit the initial GTID set, because the set can be large and the file's first piece
-            # already has it.
+            # Store the binlog file's starting GTID set only in the first uploaded part of the file,
+            # because the set can be large.
             del fields["gtids_before"]
         return encode_piece_object(fields, data, compression)
 
@@ -240,11 +241,11 @@ class ArchivedFile:
     def load_from_pieces(
         cls, store: Store, pieces: Pieces, known: Self | None = None
     ) -> Self | None:
-        """Build a file's description from its pieces in the store; return None if they have no
-        complete transaction yet.
+        """Build the metadata of a binlog file from the parts (pieces) that were uploaded to the
+        archive while the file was open. Return None if they hold no complete transaction yet.
 
-        `known` is an earlier description of the same file, which saves reading the first piece
-        again. Blocks, and raises StoreError or DamagedError.
+        `known` is earlier metadata of the same file, which saves reading the first piece again.
+        Blocks, and raises StoreError or DamagedError.
         """
         if pieces.last is None:
             return None

@@ -121,8 +121,9 @@ class Archiver:
         """
         self._quiet_at = quiet_at
         self._quiet_since = (0, 0), 0.0
-        """The last (file ordinal, position) at which the archive had caught up with the source, and
-        the last time when that was so.
+        """The (binlog file sequence number, position) at which the archive last held everything
+        that the source had written, and the latest Unix time at which that was true. This lets the
+        recoverable time advance while the source is idle.
         """
         self.pieces = PieceWriter(
             log=log,
@@ -134,8 +135,6 @@ class Archiver:
             compression=compression,
             every=open_every,
         )
-
-    # -- status -----------------------------------------------------------------------------
 
     @property
     def catalogue(self) -> Catalogue:
@@ -177,8 +176,9 @@ class Archiver:
         return file is not None and _is_same_file(file, row)
 
     def _has_catalogue_entry(self, row: FileRow) -> bool:
-        """Return whether the file needs no upload, because it is archived or has an entry that is
-        encrypted with a missing key.
+        """Return whether the archive already has a catalogue entry for this binlog file, so that
+        the file need not be uploaded. An entry counts even if this node lacks the key to decrypt
+        it.
         """
         return self.has(row) or entry_key(row) in self._catalogue.locked
 
@@ -226,9 +226,9 @@ class Archiver:
         quiet_at = self._quiet_at()
         if quiet_at is not None and end is not None and files:
             newest = files[-1]
-            # If the binlog file ends with a range of events that the source skipped, the archive
-            # counts as caught up at the start of that range, because there are no bytes to upload
-            # for the range.
+            # The newest binlog file may end with a range of events that the source did not send.
+            # There are no bytes to upload for that range, so the archive is up to date once it
+            # reaches the range's start.
             ends = [gap.start for gap in newest.gaps if gap.end == newest.end_position]
             if end.ordinal == newest.ordinal and end.position in {newest.end_position, *ends}:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
@@ -244,8 +244,6 @@ class Archiver:
         first, end = archived[0].row.ordinal, held[0].ordinal
         there = sum(1 for file in archived if file.row.ordinal < end and file.row.closed)
         return max(end - first, there) - there
-
-    # -- archiving --------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Run all archive tasks until the node stops."""
@@ -302,12 +300,13 @@ class Archiver:
         return bool(behind)
 
     async def _next_backlog_file(self, ordinal: int, readings: int) -> FileRow | None:
-        """Find the next file of a backlog without listing the catalogue or iterating over all
-        files.
+        """While many binlog files await upload, find the file to archive after the one numbered
+        `ordinal`, without the cost of listing the whole archive.
 
-        Returns None if there is no such file, or if this shortcut is unsafe. It is unsafe if the
-        catalogue has been read since the last step, if the last entry has disappeared (as with an
-        unmounted disk), or if another leader has written the next entry.
+        Return None if there is no such file or the shortcut is unsafe, which makes the caller do
+        the full search. It is unsafe if the catalogue has been reread since the last upload, if the
+        last uploaded entry has disappeared (as with an unmounted disk), or if another leader has
+        already archived the next file.
         """
         done = self._catalogue.entry(ordinal)
         row = self._log.state.file(ordinal + 1)
@@ -444,9 +443,9 @@ class Archiver:
         try:
             await self._runner(self._store.put, file.entry_key, entry)
         except ConflictError:
-            # An earlier leader wrote the entry first, or the store's reply to an earlier attempt
-            # was lost. That leader may use another version or compression, so only the file's
-            # checksum is compared.
+            # The catalogue entry already exists, because an earlier leader wrote it or the reply to
+            # our own earlier attempt was lost. Accept it if the binlog file's SHA-256 matches;
+            # other fields may differ with the kingbus version or compression.
             stored = await self._runner(self._store.get, file.entry_key, 0, ENTRY_BYTES_MAX)
             found = ArchivedFile.decode(stored, file.entry_key)
             if found.sha256 != file.sha256:
@@ -456,11 +455,11 @@ class Archiver:
 
 
 def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
-    """Return whether an archived file and a row of the log describe the same binlog file of the
-    source.
+    """Return whether an archived binlog file and this node's record `row` describe the same file,
+    by name, creation time and size.
 
-    The file's beginning may be cut off in the log. Log indexes are not compared, because they
-    change after a restore.
+    The node may already have purged the file's beginning. Raft log indexes are not compared,
+    because they change when a cluster is restored.
     """
     size = row.end_position - sum(gap.end - gap.start for gap in row.gaps)
     return (file.row.served_name, file.row.start.created, file.size) == (
@@ -493,8 +492,9 @@ class _LogReader:
         self._began = trio.current_time()
 
     async def __call__(self, size: int) -> bytes:
-        # The pacing counts the upload time as work, so that a store that barely keeps up is not
-        # slowed down further.
+        # Pause between chunks to limit the load of archiving. The time spent uploading the previous
+        # chunk is included in the calculation, so that a slow archive store is not slowed down
+        # further.
         await self._log.pacing.rest(self._began, size)
         self._began = trio.current_time()
         with _translate_log_read_errors(self._name):

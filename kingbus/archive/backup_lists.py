@@ -1,10 +1,9 @@
-"""Reads and encodes the archive's copy of the registered backups and filtered replicas, which a
-restore needs.
+"""Reads and encodes the archive's copy of two lists that a restored cluster needs: the registered
+database backups, and the replicas that receive only some tables.
 
-Objects in the store are never replaced. Each change therefore adds a complete list with the next
-number, and the list with the highest number is the valid one. Even if the store refuses to delete
-earlier lists, a forgotten backup does not reappear. Every call blocks. This module must not depend
-on when a list is written.
+Archive objects are never overwritten. Each change adds a complete list under the next number, and
+the highest number is the valid list. A forgotten backup therefore does not reappear even if older
+lists cannot be deleted. Every call blocks. This module must not depend on when a list is written.
 """
 
 import json
@@ -47,8 +46,9 @@ class BackupList:
     identity: int
     """The identity of the cluster that wrote the list; see `Origin.identity`."""
     is_kept_current: bool
-    """Whether the list can be trusted to be current. False while an older member, whose version
-    does not write lists, could become the leader.
+    """Whether this archived list of backups can be trusted to be up to date. It is false while the
+    cluster has a node of an older kingbus version, which would not update the list if it became the
+    leader.
     """
     filtered: tuple[FilteredReplica, ...] = ()
     """The replicas that receive only some tables, and so must not become the source."""
@@ -134,8 +134,8 @@ def read_backup_list(store: Store, key: str) -> BackupList | DamagedError:
     except DamagedError as error:
         return error
     except FormerKeyError as error:
-        # Treat a list under a missing encryption key as damaged. The Raft log has the same list, so
-        # the leader will write it again with the current key.
+        # The backup list is encrypted with a key that this node no longer has. Report it as
+        # damaged, so that the leader rewrites it from the Raft log with the current key.
         return DamagedError(f"{key}: {error}")
 
 

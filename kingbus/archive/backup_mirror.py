@@ -1,9 +1,10 @@
-"""Keeps the archive's list of backups and filtered replicas up to date while this node is the
-leader.
+"""While this node is the leader, copies the list of registered database backups, and of replicas
+that receive only some tables, from the Raft log to the archive. A cluster that is restored from the
+archive needs both.
 
-The Raft log is authoritative, because it has every backup that was registered since the cluster was
-created or restored. A list written by another cluster is never replaced. This module must not
-depend on the kind of store, or on how the leader is determined.
+The Raft log is authoritative, because it has every backup registered since the cluster was created
+or restored. A list written by another cluster is never replaced. This module must not depend on the
+kind of store, or on how the leader is determined.
 """
 
 import math
@@ -33,7 +34,9 @@ backups to the archive.
 LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that changes the backups waits for the new list to be written to the store."""
 OLD_LIST_DELETIONS_MAX: Final = 10
-"""The maximum number of outdated lists that are deleted after one change."""
+"""The most outdated versions of the backup list that are deleted from the archive each time a new
+version is written.
+"""
 
 _log = get_logger("archive")
 
@@ -69,8 +72,9 @@ class BackupMirror:
         self._compare_at = -math.inf
 
     async def refresh(self) -> None:
-        """Run `step` if the backups have changed, and also at regular intervals, because a former
-        leader may have written a stale list late.
+        """On the leader, update the archive's list of registered backups if the backups have
+        changed. Also recheck the list at regular intervals, because a delayed write from a former
+        leader may have left a stale list.
         """
         if not self._leads():
             self._compare_at = -math.inf
@@ -109,8 +113,9 @@ class BackupMirror:
                 try:
                     await self._runner(self._write, current, keys)
                 except ConflictError:
-                    # A former leader's write arrived late. `_read` raises an error if the writer
-                    # was another cluster.
+                    # Another writer has just taken the next list number, probably a former leader
+                    # whose write arrived late. Reread the lists and try once more; `_read` raises
+                    # an error if the writer was another cluster.
                     keys, _ = await self._read()
                     await self._runner(self._write, current, keys)
             self._written = current
@@ -135,8 +140,9 @@ class BackupMirror:
         )
 
     async def _read(self) -> tuple[list[str], BackupList | None]:
-        """Return the keys of all lists, and the newest list if it is readable. Raises ConflictError
-        if another cluster wrote that list.
+        """Return the object keys of all versions of the backup list in the archive, and the newest
+        version, or None if it is missing or unreadable. Raises ConflictError if another cluster
+        wrote that version.
         """
         keys = await self._runner(find_backup_list_keys, self._store)
         if not keys:

@@ -54,15 +54,15 @@ class Catalogue:
         message.
         """
         self.locked: dict[str, FormerKeyError] = {}
-        """The entries that are encrypted with a former key that this node lacks. Their files count
-        as neither damaged nor deleted.
+        """The catalogue entries that this node cannot decrypt because it lacks a former archive
+        key, by object key. Their binlog files are reported as neither damaged nor deleted.
         """
         self._keys: dict[str, int] = {}
         """The file ordinal of each loaded entry, by the entry's key."""
         self._files: dict[int, ArchivedFile] = {}
         self._in_pieces: dict[int, ArchivedFile] = {}
-        """The files that exist only as pieces, by ordinal: the open file, and closed files whose
-        upload as a whole is still pending.
+        """The binlog files that are so far archived only as small parts (pieces), by sequence
+        number: the file that is still open, and closed files that have not been uploaded whole yet.
         """
 
     def load(self) -> list[LoadedObject]:
@@ -91,8 +91,8 @@ class Catalogue:
             if key in used or not key.endswith(".json"):
                 continue
             if key in locked and locked[key].key_id in missing_keys:
-                # Skip further entries under the same missing encryption key, because one attempt
-                # shows whether the key is back.
+                # Another catalogue entry has just failed to decrypt because this same encryption
+                # key is missing, so do not download this entry too.
                 continue
             try:
                 found.append((key, self.read_entry(key)))
@@ -137,8 +137,9 @@ class Catalogue:
         return found
 
     def _add_unlisted_pieces(self, listed: Pieces | None, known: Pieces) -> Pieces:
-        """Return the listed pieces, plus any known pieces that still exist although an incomplete
-        listing omits them.
+        """Return the uploaded parts (pieces) of an open binlog file. Previously known parts that
+        the store's listing omits are checked individually and kept if they exist, because a listing
+        can be incomplete.
         """
         if listed is None:
             listed = Pieces(known.ordinal, known.name)
@@ -149,8 +150,8 @@ class Catalogue:
         return Pieces(known.ordinal, known.name, {*listed.all, *there}) if there else listed
 
     def take(self, found: Sequence[LoadedObject]) -> None:
-        """Update the cached view with objects that `load` has read or that this node has
-        written.
+        """Update this node's cached index of the archive with catalogue entries that `load` has
+        read, or that this node has just uploaded.
         """
         for key, file in found:
             if isinstance(file, FormerKeyError):
@@ -265,7 +266,8 @@ class Catalogue:
         """
         previous = GtidSet.decode(row.previous_gtids) if row.previous_gtids else GtidSet()
         while (file := self.file(row.ordinal - 1)) is not None:
-            # A file with the right ordinal may still belong to another cluster.
+            # Stop if the archived file with the previous sequence number does not lead into this
+            # file by GTID set and Raft log index. Such a file may come from another cluster.
             if not file.is_before(row, previous) or file.row.last_index >= row.first_index:
                 return
             yield file

@@ -1,8 +1,9 @@
-"""Verifies the archive for a node's API, one part per request.
+"""Verifies the archived binlog files on behalf of `kingbus archive verify`, a few chunks per admin
+API request.
 
-Requests run one at a time, and each works for only a few seconds. The faults are defined in
-`verify`. A file's checksum is computed over several requests, so if two clients verify at once,
-only the checksums of the chunks are compared.
+Requests run one at a time, and each works for only a few seconds. `verify` defines the possible
+faults. A file's checksum is computed over several requests, so if two clients verify at once, only
+the checksums of the single chunks are compared.
 """
 
 from collections.abc import Awaitable, Callable
@@ -45,8 +46,10 @@ class PartCheckResult:
 
 
 class ArchiveChecks:
-    """Verifies the catalogue and the archived files. `refresh` reads the catalogue's changes from
-    the store.
+    """Verifies the archived binlog files, and the catalogue that lists them with their checksums.
+
+    `refresh` is a callback that reloads the catalogue from the archive's storage (S3 or a
+    directory).
     """
 
     def __init__(
@@ -72,10 +75,11 @@ class ArchiveChecks:
         return self._state.purged
 
     def backup_covering_purged(self) -> str | None:
-        """Return the name of a registered backup that contains all purged transactions.
+        """Return the name of a registered backup that contains all transactions that have been
+        purged from both the relay and the archive.
 
-        Returns None if there is no such backup, or if no GTIDs are purged: without GTIDs,
-        completeness cannot be determined.
+        Return None if there is no such backup. Also return None if the set of purged GTIDs is
+        empty, because without GTIDs the completeness of a backup cannot be determined.
         """
         purged, backups = self.purged(), self._log.state.backups
         complete = (name for name, each in backups.items() if purged and each.contains(purged))
@@ -119,8 +123,8 @@ class ArchiveChecks:
                 return PartCheckResult(size=size, next_chunk=0 if is_there else None)
             if isinstance(error, StoreError):
                 raise
-            # Record the damage only for a file that is archived whole, because the parts of an open
-            # file are soon replaced.
+            # Remember the damage only for a binlog file that is archived as a single object. A file
+            # that is still open is archived as small temporary objects, which are soon replaced.
             if running.file.pieces is None:
                 key = running.file.entry_key
                 self._catalogue.corrupt[key] = f"{error} (its entry is {key})"

@@ -44,17 +44,19 @@ from kingbus.state.retention import RetentionClock
 
 POLL_SECONDS: Final = 5.0
 OBJECT_DELETION_DELAY_SECONDS: Final = 2 * CATALOGUE_REFRESH_SECONDS + 5
-"""The delay between deleting a catalogue entry and deleting the file's objects, which lets all
-members notice the deletion.
+"""The delay between removing a binlog file from the archive's catalogue and deleting the file's
+data. The delay lets all cluster members reload the catalogue, so that none starts to read the file.
 """
 ORPHAN_SEARCH_PAUSE_SECONDS: Final = CATALOGUE_REFRESH_SECONDS
-"""The minimum pause between two searches for objects to delete, because each search lists the whole
-store.
+"""The minimum pause between two searches for leftover data of deleted binlog files, because each
+search lists every object in the archive.
 """
 OVER_LIMIT_REPORT_SECONDS: Final = 60.0
 """How long the archive must stay over its limit before the status reports the excess."""
 ENTRY_DELETIONS_PER_ROUND: Final = 100
-"""The maximum number of entries deleted before checking again which files are being read."""
+"""The maximum number of binlog files that are removed from the archive's catalogue before the
+leader checks again which files the cluster members are reading.
+"""
 ABANDONED_UPLOAD_AGE_SECONDS: Final = 2 * 86400.0
 """The age after which an unfinished upload counts as abandoned and is aborted."""
 CLEANUP_INTERVAL_SECONDS: Final = 86400.0
@@ -64,11 +66,11 @@ _log = get_logger("archive")
 
 
 class _GracePeriods:
-    """Tracks which files have had no catalogue entry for `OBJECT_DELETION_DELAY_SECONDS`, so that
-    their objects can be deleted.
+    """Tracks which binlog files were removed from the archive's catalogue at least
+    `OBJECT_DELETION_DELAY_SECONDS` ago, so that their data can be deleted safely.
 
-    Entries are deleted oldest first, so it is enough to remember when the oldest entry changed. A
-    later deletion never extends the grace period of an earlier deletion.
+    Files are removed oldest first, so it is enough to remember the times at which the catalogue's
+    oldest file changed. A later removal never extends the grace period of an earlier removal.
     """
 
     def __init__(self) -> None:
@@ -77,15 +79,18 @@ class _GracePeriods:
         ago that their data can be deleted.
         """
         self._running: deque[tuple[float, int]] = deque()
-        """The running grace periods. Each has its end time and an ordinal, and covers the files
-        before that ordinal.
+        """The pending delays before archived data may be deleted, as (end time, file sequence
+        number) pairs. Each delay covers all binlog files with a lower sequence number.
         """
 
     def note(self, oldest: int, now: float) -> None:
-        """Start and expire grace periods, given the ordinal of the oldest file that still has an
-        entry.
+        """Start a deletion delay for the binlog files that were just removed from the archive's
+        catalogue, and expire the delays that have ended.
+
+        `oldest` is the sequence number of the oldest file that the catalogue still lists.
         """
-        # Cancel the grace periods that cover a file whose catalogue entry has appeared again.
+        # If a removed binlog file is listed in the archive's catalogue again, cancel the pending
+        # deletion of the file's data.
         while self._running and self._running[-1][1] > oldest:
             self._running.pop()
         while self._running and self._running[0][0] <= now:
@@ -96,11 +101,12 @@ class _GracePeriods:
 
 
 class ArchiveCleaner:
-    """Deletes old files from the archive.
+    """Deletes binlog files from the archive once they exceed the configured age or size limit.
 
-    `refresh` reads the catalogue's changes. `read` returns the names or keys of the files that any
-    member is reading, or None if they are unknown at the moment. `require_own` raises an
-    ArchiveError if the archive lists backups that this cluster does not know.
+    `refresh` reloads the archive's catalogue of files. `read` returns the names or object keys of
+    the files that any cluster member is reading, or None if that is unknown at the moment.
+    `require_own` raises an ArchiveError if the archive lists backups that this cluster does not
+    know.
     """
 
     def __init__(
@@ -141,8 +147,9 @@ class ArchiveCleaner:
 
     @property
     def lasting_over_limit_reason(self) -> OverLimitReport | None:
-        """The reason why the archive has been over its limit for at least
-        `OVER_LIMIT_REPORT_SECONDS`, if it has. Always None on a follower.
+        """The reason why the archive exceeds its age or size limit, once the excess has lasted
+        `OVER_LIMIT_REPORT_SECONDS`; otherwise None. Always None on a Raft follower, because only
+        the leader deletes files.
         """
         if self._excess is None or not self._leads():
             return None
@@ -153,8 +160,8 @@ class ArchiveCleaner:
         )
 
     async def poll(self) -> None:
-        """Run `step` if the poll interval has passed. The interval is longer while a reader blocks
-        the deletion.
+        """Delete expired files from the archive if the poll interval has passed. If the deletion is
+        blocked because a file is being read, wait longer before the next attempt.
         """
         if trio.current_time() >= self._next_poll_at:
             is_held_up = await self.step()
@@ -162,14 +169,17 @@ class ArchiveCleaner:
             self._next_poll_at = trio.current_time() + pause
 
     async def step(self) -> bool:
-        """Delete the files that are due, and return whether a reader prevented that. Raises
-        ArchiveError.
+        """Delete the archived binlog files that exceed the age or size limit.
+
+        Return True if the deletion was blocked because a cluster member is reading, or may be
+        reading, the files. Raises ArchiveError.
         """
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self._keep.keeps_everything:
-            # Followers track the grace periods too, so that a new leader need not wait again before
-            # it deletes data.
+            # Raft followers also track how long ago files were removed from the archive's
+            # catalogue. A follower that becomes the leader can then delete the files' data without
+            # waiting out the delay again.
             self._update_grace_periods()
         if not is_known or not self._leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
@@ -182,8 +192,9 @@ class ArchiveCleaner:
             _log.warning(UNKNOWN_BACKUPS_WARNING)
         self._has_warned_of_unknown = has_unknown_backups
         if has_unknown_backups:
-            # Do not report the archive as over its limit, because the status reports unknown
-            # backups separately.
+            # No file may be deleted while the list of registered backups is unknown. `kingbus
+            # status` already warns about that, so do not also report that the archive exceeds its
+            # limit.
             self._excess = None
             return False
         # Delete nothing while old catalogue entries cannot be decrypted, because deleting later
@@ -195,7 +206,8 @@ class ArchiveCleaner:
         names: Collection[str] | None = ()
         if await self._find_deletable_files(now):
             await self._require_own()
-            # Read the catalogue again, because an earlier leader may have deleted the files by now.
+            # Reload the list of archived files, because a previous Raft leader may already have
+            # deleted the expired files.
             await self._refresh()
             names = await self._files_being_read()
             files = await self._find_deletable_files(now, names) if names is not None else []
@@ -228,8 +240,6 @@ class ArchiveCleaner:
         read = await self._read()
         return None if read is None else {_binlog_name_from_key(each) for each in read}
 
-    # -- entries ----------------------------------------------------------------------------
-
     async def _find_deletable_files(
         self, now: float, read: Collection[str] = ()
     ) -> list[ArchivedFile]:
@@ -249,8 +259,8 @@ class ArchiveCleaner:
         return await self._runner(decide)
 
     def _recovery_needing_oldest(self, files: list[ArchivedFile]) -> str:
-        """Return the name of a point-in-time recovery that needs the oldest archived file, or "" if
-        there is none.
+        """Return the name of an active point-in-time recovery that needs the oldest archived binlog
+        file, which must therefore not be deleted. Return "" if there is no such recovery.
         """
         needs = list_recovery_retention_needs(
             self._log.state.users, [each.row for each in files[:1]], 0
@@ -258,8 +268,11 @@ class ArchiveCleaner:
         return next((need.replica for need in needs), "")
 
     async def _record_over_limit_reason(self, now: float, read: Collection[str] | None) -> None:
-        """Record the reason why the archive is over its limit, if it is. `read` is the result of
-        `_files_being_read`.
+        """If the archive exceeds its age or size limit, record why the old files cannot be deleted,
+        for `kingbus status`.
+
+        `read` holds the names of the files that cluster members are reading, or is None if a member
+        has not reported its files.
         """
         state, files = self._log.state, self._catalogue.entries()
         obstacle: tuple[RetentionReason, str] | None = None
@@ -293,8 +306,6 @@ class ArchiveCleaner:
             self._catalogue.take([(file.entry_key, None)])
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
-
-    # -- objects without an entry -----------------------------------------------------------
 
     def _update_grace_periods(self) -> None:
         """Start the delay after which a file's data may be deleted, for the files that were removed
@@ -332,10 +343,11 @@ class ArchiveCleaner:
         return found
 
     def _orphaned_objects(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
-        """Yield the key of each object whose grace period is over, with a row that has the file's
-        name and ordinal.
+        """Yield the archive objects that may be deleted because their binlog file was removed from
+        the catalogue long enough ago.
 
-        Objects whose names this relay has never used are ignored.
+        Each result is the object's key and a `FileRow` with the file's name and sequence number.
+        Objects with a file name that this relay has never used are ignored.
         """
         for key, name in objects.items():
             ordinal = self._log.state.names_used.ordinal(name)

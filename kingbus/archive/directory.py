@@ -147,9 +147,9 @@ class DirectoryUpload:
             mode = "r+b" if self._present else "w+b"
             with open(self._partial, mode, opener=open_with_mode_0640) as opened:
                 is_there = self._already_contains(opened, data)
-                # Always rewrite the last part that is present. Earlier parts were synced, but after
-                # a failed sync the last part may exist only in memory, although the kernel
-                # considers it written.
+                # When resuming an upload, always rewrite the last part that the `.partial` file
+                # already has. Earlier parts were fsynced, but after a failed fsync the last part
+                # may exist only in the page cache, although the kernel considers it written.
                 if not is_there or self._present == end:
                     opened.truncate(self._at)
                     opened.seek(self._at)

@@ -1,9 +1,10 @@
-"""Serves dumps that start before the node's log, first from the archive and then from the log.
+"""Serves replicas that need binlog files which the node has already purged, first from the archive
+and then from the node's local files.
 
-This module decides for each dump whether the archive is needed, retries while the store is
-unavailable, and chooses the replica's error if the retries fail. It implements
-`server_context.Dumper` by wrapping the dumper that serves the log. It must not depend on
-connections or statements.
+For each binlog dump (the stream of events to a replica), this module decides whether the archive is
+needed. It retries while the archive's storage is unavailable, and chooses the replica's error if
+the retries fail. It implements `server_context.Dumper` by wrapping the dumper for local files, and
+must not depend on connections or statements.
 """
 
 import math
@@ -40,8 +41,8 @@ from kingbus.replicas.wire.streams import SendingSink
 from kingbus.state.gaps import purged_before_first_file
 
 ARCHIVE_DUMPS_MAX: Final = 16
-"""The maximum number of simultaneous dumps from the archive. Each keeps a chunk and a few batches
-(20 MB) in memory, and runs in the node's own process.
+"""The maximum number of replicas that a node serves from the archive at the same time. Each such
+replica takes about 20 MB of memory in the node's own process.
 """
 STORE_RETRY_TIMEOUT_SECONDS: Final = 30.0
 """How long an unavailable store is retried while a replica waits. The replica receives nothing
@@ -54,8 +55,8 @@ short heartbeat period.
 """
 RETRY_SECONDS_MAX: Final = 1.0
 CATALOGUE_FRESH_SECONDS: Final = 5.0
-"""If a dump's start is not in the catalogue, the catalogue is read again, unless the last read is
-more recent than this.
+"""If a replica asks for a binlog file that is not in the cached list of archived files, the list is
+reloaded, unless it was loaded less than this many seconds ago.
 """
 
 _T = TypeVar("_T")
@@ -63,8 +64,10 @@ _log = get_logger("archive")
 
 
 class ArchiveDumper:
-    """Serves dumps from the archive and the log. `refresh` reads the catalogue's changes, and may
-    raise StoreError.
+    """Streams binlog events to replicas, from the archive if the node has already purged the
+    requested files, and otherwise from the local files.
+
+    `refresh` reloads the list of archived files, and may raise StoreError.
     """
 
     def __init__(
@@ -88,7 +91,9 @@ class ArchiveDumper:
         self._free = dumps_max
         self._retry_for_seconds = retry_for_seconds
         self.state = StateWithArchive(lambda: log.state, catalogue)
-        """The relay state as replicas see it, including archived files."""
+        """The binlog files and GTID sets that are offered to replicas: the node's local files plus
+        the archived files before them.
+        """
 
     def files(self) -> list[FileRow]:
         """Return the archived files in which a dump may start, oldest first."""
@@ -152,10 +157,12 @@ class ArchiveDumper:
             raise self._error_to_send(error) from None
 
     def _error_to_send(self, error: DumpRefusedError) -> DumpRefusedError:
-        """Replace a "purged during the dump" error by a retryable error if the purged files are
-        archived.
+        """Choose the error for a replica whose binlog file was purged from the node while the
+        replica was reading it.
 
-        The original error 1236 would stop the replica permanently.
+        If the purged files are in the archive, return a retryable error, so that the replica
+        reconnects and continues from the archive. The original error 1236 would stop the replica
+        permanently. Other errors are returned unchanged.
         """
         if error.stop is not errors.DumpStopReason.PURGED_MEANWHILE:
             return error
@@ -164,8 +171,6 @@ class ArchiveDumper:
         return _build_retryable_error(
             "the log was purged during the dump, which can continue from the archive"
         )
-
-    # -- the choice -------------------------------------------------------------------------
 
     async def _needs_archive(self, request: DumpRequest) -> bool:
         """Return whether a dump starts in an archived file. Raises DumpRefusedError if the archive
@@ -204,8 +209,9 @@ class ArchiveDumper:
             # A dump that names neither a file nor a GTID set starts at the oldest file, which may
             # be in the archive.
             return True
-        # Transactions that an operator has declared lost are not required, except by a
-        # point-in-time recovery, whose end may lie before that decision.
+        # A replica need not have the transactions that an operator declared lost with `kingbus
+        # source give-up`. A point-in-time recovery does need them, because it may restore to a time
+        # before that command.
         given_up = state.given_up if request.end is None else GtidSet()
         if isinstance(request.gtid_set, Position):
             return needs_events_before_file(request.gtid_set, state.files[0], state, given_up)
@@ -223,13 +229,12 @@ class ArchiveDumper:
                 self.state if end is None else PointInTimeState(lambda: self.state, end)
             )
         except DumpRefusedError as error:
-            # Use the archive for a gap too: the log alone may not know the gap, so its error would
-            # not name it.
+            # If the replica needs transactions that are missing from the binlog history, serve it
+            # through the archive anyway. Only the archive may have a record of that gap, so only
+            # then can the replica's error name the gap.
             return error.stop is errors.DumpStopReason.GAP_REACHED
         held = self._log.state.files
         return isinstance(found, DumpStart) and found.file.ordinal < held[0].ordinal
-
-    # -- the store --------------------------------------------------------------------------
 
     async def _fetch(self, request: DumpRequest, file: ArchivedFile, number: int) -> bytes:
         async def once() -> bytes:

@@ -78,8 +78,6 @@ class EncryptingStore:
         self._was_never_clear = False
         self._origin = origin
 
-    # -- keys -------------------------------------------------------------------------------
-
     def _list_key_markers(self) -> list[tuple[int, str]]:
         found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(KEY_MARKERS_PREFIX))
         return [(int(each[1]), each[2]) for each in found if each is not None]
@@ -118,7 +116,9 @@ class EncryptingStore:
         self._was_always_encrypted()
         held, names = self._key(current).key_ids, self._store.names(CATALOGUE_KEY_PREFIX)
         if set(self.used_key_ids()).issubset(held):
-            # Check only the oldest catalogue entry, because it is unencrypted if any entry is.
+            # This node has every encryption key, so only unencrypted objects can be a problem.
+            # Encryption is never switched off again, so it is enough to check the metadata object
+            # of the oldest archived file.
             del names[1:]
         else:
             names += self._store.names(PIECES_KEY_PREFIX)
@@ -146,8 +146,9 @@ class EncryptingStore:
         # A conflict is harmless: it means that another member has already recorded the new key.
         with suppress(ConflictError):
             self._store.put(f"{KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
-            # Check for an empty archive only after writing the marker, which stops members that
-            # lack the key.
+            # Record that the archive was empty when encryption began, so that it never held
+            # plaintext. Check that only after writing the key's marker object, because the marker
+            # stops members without the key from writing plaintext.
             if current is None and not any(map(self._store.names, _CONTENT_KEY_PREFIXES)):
                 self._store.put(_ALWAYS_ENCRYPTED_MARKER, _ALWAYS_ENCRYPTED_TEXT)
         # If two members start at once with different keys, only the member whose key became current
@@ -187,8 +188,6 @@ class EncryptingStore:
                 f"{key} in {self.shown} is not encrypted, and archive.encrypt.read-clear is false"
             )
 
-    # -- reading ----------------------------------------------------------------------------
-
     def _read_object_header(self, key: str) -> bytes | None:
         try:
             return self._store.get(key, 0, HEADER_BYTES)
@@ -208,8 +207,9 @@ class EncryptingStore:
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         if self.keys is None:
-            # Skip the header request if no keys are configured. A caller that reads from the middle
-            # of a file has already read the file's entry, which would have revealed encryption.
+            # Without encryption keys, save the extra request for the object's encryption header. A
+            # caller that reads from the middle of a binlog file has already read the file's
+            # metadata object, which would have failed in an encrypted archive.
             found = self._store.get(key, start, size_max)
             if start or not is_encrypted(found):
                 return found
@@ -244,8 +244,6 @@ class EncryptingStore:
             return b""
         at = start % BLOCK_BYTES
         return cipher.decrypt(blocks, stored[HEADER_BYTES:])[at : at + size_max]
-
-    # -- writing ----------------------------------------------------------------------------
 
     def put(self, key: str, data: bytes) -> None:
         secret = self.key_for_writing()

@@ -55,8 +55,8 @@ _IndexedBatchQueue = deque[tuple[Row, ServedBatch]]
 
 
 class StateWithArchive:
-    """A live view of the relay state that also includes the archived files, as if they had never
-    been purged.
+    """A live view of a node's binlog files and GTID sets that also includes the archived binlog
+    files, as if the node had never purged them.
     """
 
     def __init__(self, live: Callable[[], ServedState], catalogue: Catalogue) -> None:
@@ -91,7 +91,8 @@ class StateWithArchive:
         live, archived = self._live(), self.archived()
         if not archived:
             return live.purged
-        # Start with the purged GTIDs that come after the archived files.
+        # Transactions that were purged locally after the end of the newest archived file are not in
+        # the archive, so they remain unavailable.
         purged = live.purged.subtract(archived[-1].after)
         purged.update(archived[0].before)
         for file in archived:
@@ -174,11 +175,11 @@ class LogWithArchive:
         fetch: Callable[[ArchivedFile, int], Awaitable[bytes]],
         passed: Callable[[], None] = lambda: None,
     ) -> None:
-        """Set up the log for one dump.
+        """Set up the combined view of archived and local binlog files for one replica's stream.
 
-        `refresh` reads the catalogue's changes, and `fetch` returns one chunk of a file. Both retry
-        for a while, and their errors end the dump. `passed` is called once the dump has left the
-        archive and reached the log.
+        `refresh` reloads the list of archived files, and `fetch` returns one chunk of an archived
+        file. Both retry for a while, and their errors end the stream. `passed` is called once the
+        stream has left the archive and reached the node's local files.
         """
         self._passed = passed
         self._live = live
@@ -215,8 +216,8 @@ class LogWithArchive:
         return self._live.stored(row) if row.index < ARCHIVED_ROW_INDEX_BASE else None
 
     def get_file_summary(self, file: FileRow) -> Summary | None:
-        """Return the function that summarizes an archived file from its entry; None for a file in
-        the node's log.
+        """Return the function that builds a summary of an archived binlog file from the archive's
+        metadata, without reading the file. Return None for a file that the node stores locally.
         """
         archived = (
             self._catalogue.file(file.ordinal)
@@ -231,17 +232,15 @@ class LogWithArchive:
     def _is_in_log(self, ordinal: int) -> bool:
         return self._live.state.file(ordinal) is not None
 
-    # -- rows -------------------------------------------------------------------------------
-
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
     ) -> list[Row]:
-        """Return the rows after `after_index`, continuing from each archived file into the next
-        file.
+        """Return the index rows (one per batch of binlog events) after `after_index`, continuing
+        from each archived file into the next file.
 
-        Raises PurgedWhileReadingError if a file is neither in the archive nor in the log. The error
-        is also raised if the part of the log being read is purged, because the archive splits the
-        same events into different batches.
+        Raises PurgedWhileReadingError if a file is neither in the archive nor on the node. The
+        error is also raised if the local file being read is purged: the archive splits the same
+        events into different batches, so the indexes do not carry over.
         """
         index = after_index + 1
         if index < ARCHIVED_ROW_INDEX_BASE:
@@ -256,8 +255,9 @@ class LogWithArchive:
         while True:
             await self._fill_batch_window()
             rows = [row for row, _ in self._window][:limit]
-            # One index row is enough for a caller that asks for all rows to be merged, because that
-            # caller does not read its current row again. It may not need the next file.
+            # Most callers read their current batch of events again, and so need two index rows to
+            # advance. A caller that passes `join_after == after_index` does not, so return a single
+            # row instead of fetching the next archived file.
             if len(rows) >= ROWS_PER_READ_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._next_archived_file()
@@ -283,8 +283,8 @@ class LogWithArchive:
         raise PurgedWhileReadingError(f"file {ordinal} is neither in the log nor in the archive")
 
     async def _first_rows_in_log(self, limit: int) -> list[Row]:
-        """Return the first rows of the file in the log that follows the archived files; an empty
-        list if that file is being purged.
+        """Return the first index rows (one per batch of events) of the local binlog file that
+        follows the last archived file. Return an empty list if that local file is being purged.
         """
         assert self._file is not None
         row = self._live.state.file(self._file.row.ordinal + 1)
@@ -313,8 +313,6 @@ class LogWithArchive:
                 self._drop_batches_before(best.index)
             if not await self._load_next_chunk():
                 return best
-
-    # -- batches ----------------------------------------------------------------------------
 
     async def read_batch(self, row: Row) -> ServedBatch:
         if row.index < ARCHIVED_ROW_INDEX_BASE:
@@ -346,8 +344,6 @@ class LogWithArchive:
         file = self._catalogue.file(file_ordinal_for_index(index))
         assert file is not None, "what was in the catalogue stays there"
         self._open_archived_file(file)
-
-    # -- the window -------------------------------------------------------------------------
 
     def _open_archived_file(self, file: ArchivedFile) -> None:
         """Start reading an archived file from its beginning, unless the events in memory already

@@ -23,11 +23,14 @@ from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, Row
 from kingbus.state.batch_rows import build_batch_row
 
 ROW_NUMBER_BITS: Final = 24
-"""The number of low bits in a synthetic log index that number the event batches within one archived
-file. They allow sixteen million batches of a megabyte.
+"""Archived binlog files have no Raft log indexes, so their batches of events get synthetic indexes.
+This many low bits of such an index number the batches within one file, which allows sixteen million
+batches of a megabyte.
 """
 _SEQUENCE_AFTER_FIRST_EVENT: Final = 3
-"""The number of the packet that follows a dump's ROTATE and FORMAT_DESCRIPTION."""
+"""The MySQL packet sequence number that follows the first two packets of a binlog stream, which
+hold the ROTATE and FORMAT_DESCRIPTION events.
+"""
 
 
 def first_index(ordinal: int) -> int:
@@ -59,8 +62,8 @@ def copy_with_archive_indexes(row: FileRow) -> FileRow:
 
 
 def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
-    """Create the stream that splits a file's `FilePackets` into batches. The stream adds the file's
-    transactions to `executed`.
+    """Create a parser that splits a binlog file, converted to MySQL packets by `FilePackets`, into
+    batches of events. The parser adds the GTIDs of the file's transactions to `executed`.
     """
     return IngestStream(
         ResumePoint(
@@ -83,11 +86,12 @@ def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) ->
 
 
 class FileStream:
-    """Converts the bytes of an archived file, passed to `feed`, into batches. It does no I/O, so it
-    may run in any thread.
+    """Converts the bytes of an archived binlog file, passed to `feed`, into the batches of events
+    that are sent to replicas. It does no I/O, so it may run in any thread.
 
-    Indexes rise from file to file, and a file's last row gets the last index of the file's range.
-    These indexes differ from those in the log, where the batches may have been split differently.
+    Each batch gets a synthetic index. Indexes rise from file to file, and a file's last batch gets
+    the last index of the file's range. They differ from the Raft log indexes that the same events
+    once had.
     """
 
     def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True) -> None:
@@ -131,8 +135,11 @@ class FileStream:
     def _rows(
         self, batches: list[IngestedBatch], *, is_last: bool
     ) -> list[tuple[Row, ServedBatch]]:
-        """Give each batch an index row. The newest batch is kept back until the next call, because
-        the file's last batch must get the last index.
+        """Pair each batch of events from the archived file with an index row that holds the batch's
+        synthetic index.
+
+        The newest batch is held back until the next call, because it may be the file's last batch,
+        which must get the last index of the file's range.
         """
         found: list[tuple[Row, ServedBatch]] = []
         if self._held is not None:
@@ -177,8 +184,9 @@ class FilePackets:
 
     @property
     def remaining_gap_bytes(self) -> int:
-        """The size in bytes of the gaps that no event has followed yet. After the last event, this
-        is the gap at the file's end.
+        """The total size in bytes of the position ranges that the source skipped in this binlog
+        file and that the conversion has not passed yet. After the last event, this is the skipped
+        range at the file's end.
         """
         return sum(end - start for start, end in self._gaps)
 

@@ -47,8 +47,9 @@ class FileUpload:
     async def run(
         self, after: GtidSet, compression: str, may_go_on: Callable[[], bool]
     ) -> ArchivedFile | None:
-        """Upload the file and return its catalogue entry. Return None if `may_go_on` stops the
-        upload.
+        """Upload the binlog file to the archive, and return the file's description for the
+        archive's catalogue. `may_go_on` is called before each chunk; if it returns False, stop and
+        return None.
         """
         key = file_key(self._row.served_name, compression)
         there = await self._runner(self._store.size, key)
@@ -79,7 +80,8 @@ class FileUpload:
         try:
             await self._runner(target.finish)
         except ConflictError:
-            # An earlier leader may have finished the same upload meanwhile.
+            # The object appeared during this upload, perhaps because a previous Raft leader
+            # finished uploading the same file. That is no error if the content is identical.
             if there is not None or not await self._is_stored(file):
                 raise
         await self._verify_stored_size(key)

@@ -23,9 +23,12 @@ from kingbus.state.backups import Backup
 from kingbus.state.retention import estimate_file_receive_times
 
 RetentionReason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
-"""The reasons for keeping a file beyond the limit: the log still has the file; a backup, reader or
-recovery needs it; a member does not report which files it reads; or the encryption key of older
-entries is missing.
+"""The reasons why an archived binlog file is kept although it exceeds the archive's age or size
+limit.
+
+The node still stores the file locally (`log`); a backup, a reader or a point-in-time recovery needs
+the file; a cluster member does not report which files it reads (`member`); or the encryption key of
+older files is missing (`key`).
 """
 
 
@@ -53,10 +56,12 @@ def outdated(
     given_up: GtidSet | None = None,
     now: float,
 ) -> list[ArchivedFile]:
-    """Return the archived files that may be deleted, oldest first.
+    """Return the archived binlog files that exceed the age or size limit and that no reader or
+    backup needs, oldest first.
 
-    `files` are all archived files in order. `first_held` is the ordinal of the log's first file,
-    and `read` has the names of the files that are being read. `now` is a Unix timestamp.
+    `files` are all archived files in order. `first_held` is the sequence number of the oldest file
+    that the node stores locally; files from there on are kept. `read` has the names of the files
+    that are being read. `now` is a Unix timestamp.
     """
     closed = [file for file in files if file.row.closed]
     times = estimate_file_receive_times([file.row for file in closed], now)
@@ -103,8 +108,8 @@ def explain_over_limit(
     obstacle: tuple[RetentionReason, str] | None = None,
     now: float,
 ) -> OverLimitReport | None:
-    """Return the reason why the archive stays over its limit; None if deleting files can meet the
-    limit.
+    """Explain why archived binlog files that exceed the age or size limit cannot be deleted. Return
+    None if there are no such files, or if all of them can be deleted.
 
     `obstacle` is a (reason, name) pair that forbids deleting any file at all. The other arguments
     are the same as for `outdated`.
@@ -144,8 +149,9 @@ def _is_in_all_backups(
     the file.
     """
     own = file.after.subtract(file.before).subtract(given_up or GtidSet())
-    # MariaDB's sequence numbers can decrease, so a backup with a higher number may still predate
-    # the file's end.
+    # Without `gtid_strict_mode`, MariaDB's sequence numbers can decrease within a domain. A backup
+    # with a higher number may then still predate the end of this binlog file, so compare the
+    # positions as well.
     last = mariadb_position_at_end(own, following.row.fallen)
     return all(
         backup.contains(own)

@@ -15,10 +15,12 @@ from kingbus.security.secrets import ClusterSecret, SecretError
 
 
 class KeyWatch:
-    """Keeps the store's encryption keys in step with the key file, which `load` reads.
+    """Reloads the archive's encryption keys from the key file, so that changes take effect without
+    a restart.
 
-    `too_old` returns the names of the members whose version cannot encrypt. Right after a start
-    that list may be incomplete, until `knows_versions` returns True.
+    `load` reads the key file. `too_old` returns the names of the cluster members whose kingbus
+    version cannot encrypt. Right after a start that list may be incomplete, until `knows_versions`
+    returns True.
     """
 
     def __init__(
@@ -39,8 +41,8 @@ class KeyWatch:
         self._checked: list[str] = []
         """The ids of the keys that last passed the check against the archive."""
         self._last_obstacle = self.obstacle()
-        """The last result of `obstacle`, cached for the store's threads, which must not read the
-        cluster's state.
+        """The last known reason why encrypting the archive must not begin yet, or "". It is cached
+        for the threads that write to the archive, because they must not read the cluster's state.
         """
         store.obstacle = lambda: self._last_obstacle
 

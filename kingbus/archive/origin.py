@@ -1,8 +1,8 @@
-"""Defines the part of a catalogue entry that describes the relay, so that the relay can be
-restored.
+"""Defines the metadata that is archived with each binlog file so that a lost cluster can be
+restored from the archive.
 
-That part has the file's source and the names of all earlier files. File names must stay unique
-after a restore, including the names of files that were never archived.
+The metadata describes the file's source server and lists the names of all earlier files. File names
+must stay unique after a restore, including the names of files that were never archived.
 """
 
 import re
@@ -34,8 +34,9 @@ class Origin:
     """
 
     source: ReceiverSession | None = None
-    """The source's properties, without the fields specific to one session; None if the relay
-    already had another source when the file was archived.
+    """The properties of the MySQL server that wrote the file, such as its UUID and version, without
+    the details of a single connection. None if the relay had already switched to another source
+    when the file was archived.
     """
     names: tuple[NameRun, ...] = ()
     given_up: str = ""

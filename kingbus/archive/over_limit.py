@@ -15,7 +15,9 @@ _RAISE_LIMIT_ADVICE: Final = (
 
 
 def build_over_limit_problem(excess: OverLimitReport) -> Problem:
-    """Return the problem that says why old files are not deleted, and how to release them."""
+    """Build the `kingbus status` warning for an archive that exceeds its age or size limit. The
+    warning says why the old binlog files are not deleted, and what the operator can do.
+    """
     cause, action, advice = _describe_cause_and_action(excess)
     return Problem(
         code="archive-over-limit",

@@ -46,8 +46,8 @@ IMMEDIATE_UPLOAD_BYTES: Final = 16 << 20
 for the next interval.
 """
 CLOSED_FILE_BACKLOG_BYTES_MAX: Final = 64 << 20
-"""If more than this many bytes of a closed file are not archived yet, no more pieces are written,
-and the file is uploaded as a whole.
+"""If a binlog file is closed while more than this many of its bytes are not archived yet, the
+incremental upload stops, and the file is uploaded as a single object instead.
 """
 SUPERSEDED_PIECE_KEEP_SECONDS: Final = 600.0
 """How long small uploaded parts (pieces) of a binlog file are kept after a larger object has
@@ -59,7 +59,9 @@ _log = get_logger("archive")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _FileSnapshot:
-    """A snapshot of the description of a file in the log, up to its last complete transaction."""
+    """An immutable copy of a local binlog file's metadata, up to the last complete transaction. It
+    stays consistent during an upload while the file keeps growing.
+    """
 
     row: FileRow
     size: int
@@ -69,14 +71,14 @@ class _FileSnapshot:
 
     @classmethod
     def now(cls, state: RelayState, row: FileRow, known: ArchivedFile | None) -> Self:
-        """Describe the file's current state. `known` describes the part that is already
-        archived.
+        """Capture the current size and GTID sets of a local binlog file. `known` describes the part
+        of the file that is already archived, or is None.
         """
         held = FileRow()
         held.CopyFrom(state.get_row_with_gtid_sets(row))
         if held.cut_position and known is not None:
-            # Take the initial GTID set from the archive, because the file's beginning was purged
-            # locally and the local set describes the later start.
+            # The beginning of this binlog file was purged locally, so the local PREVIOUS_GTIDS set
+            # describes a later position. Take the file's original set from the archive.
             held.previous_gtids = known.row.previous_gtids
             held.fallen = known.row.fallen
             for field in ("cut_position", "description", "repeats"):
@@ -94,8 +96,8 @@ class _FileSnapshot:
 
 
 def _bytes_received(row: FileRow) -> int:
-    """Return the number of bytes ever received of a file, including any that were since cut off its
-    beginning.
+    """Return the number of bytes of a binlog file that the relay has received from the source,
+    including bytes at the file's beginning that have since been purged.
     """
     return row.end_position - sum(gap.end - gap.start for gap in row.gaps)
 
@@ -109,10 +111,11 @@ def _first_stored_offset(row: FileRow) -> int:
 
 
 class PieceWriter:
-    """Writes the open binlog file to the archive in pieces.
+    """Uploads the binlog file that the source is still writing to the archive, as a series of small
+    byte ranges (pieces).
 
-    `has` returns whether a file is archived as a whole, `refresh` reads the catalogue's changes,
-    and `leads` returns whether this node should upload now.
+    `has` returns whether a file is already archived as a single object, `refresh` reloads the list
+    of archived files, and `leads` returns whether this node is the leader and should upload now.
     """
 
     def __init__(
@@ -127,8 +130,9 @@ class PieceWriter:
         compression: str,
         every: float | None,
     ) -> None:
-        """Set up the writer. `every` is the interval between pieces in seconds; with None, no
-        pieces are written, but old pieces are still removed.
+        """Set up the incremental upload of the open binlog file. `every` is the interval between
+        uploads in seconds. With None nothing is uploaded, but obsolete partial uploads are still
+        deleted.
         """
         self._log = log
         self._catalogue = catalogue
@@ -140,7 +144,9 @@ class PieceWriter:
         self._compression = compression
         self._every = every
         self._is_current = False
-        """Whether the catalogue was read since this node became the leader."""
+        """Whether this node has reloaded the list of archived files since it became the Raft
+        leader, and so knows what the previous leader uploaded.
+        """
         self._compared: set[int] = set()
         """The sequence numbers of the binlog files whose already uploaded parts are known to match
         this node's copy.
@@ -151,7 +157,9 @@ class PieceWriter:
         self._has_warned = False
 
     async def step(self) -> None:
-        """Write the pieces that are due, and delete superseded pieces. Raises ArchiveError."""
+        """Upload the new bytes of the open binlog file if an upload is due, and delete the partial
+        uploads that larger objects have replaced. Does nothing on a follower. Raises ArchiveError.
+        """
         if not self._leads():
             self._is_current = False
             self._compared.clear()
@@ -166,8 +174,6 @@ class PieceWriter:
             await self._upload_due_pieces(self._every)
         await self._delete_superseded_pieces()
 
-    # -- writing ----------------------------------------------------------------------------
-
     async def _upload_due_pieces(self, every: float) -> None:
         follows = False
         for row in [row for row in self._log.state.files if not self._has(row)]:
@@ -177,7 +183,9 @@ class PieceWriter:
                 # beginning.
                 continue
             if row.closed and known is None and not follows:
-                return  # Stop here, because this closed file is the next to be uploaded as a whole.
+                # Stop, because this binlog file is already closed and will be uploaded as a single
+                # object.
+                return
             follows = True
             try:
                 if not await self._write(row, known, every) and row.closed:
@@ -186,8 +194,8 @@ class PieceWriter:
                 return
 
     async def _write(self, row: FileRow, known: ArchivedFile | None, every: float) -> bool:
-        """Write the unarchived part of a file if a piece is due. Return whether the pieces now
-        cover all that was received of the file.
+        """Upload the bytes of a binlog file that are not archived yet, if an upload is due. Return
+        whether the archive now has all received bytes of the file.
         """
         if known is not None and not await self._pieces_match_log(known, row):
             return False
@@ -214,10 +222,11 @@ class PieceWriter:
         return True
 
     async def _pieces_match_log(self, known: ArchivedFile, row: FileRow) -> bool:
-        """Return whether the file's existing pieces match this node's log.
+        """Return whether the already archived part of a binlog file, perhaps uploaded by a previous
+        leader, matches this node's copy.
 
-        Returns False if the pieces reach further than the log, which must first receive those bytes
-        again. Raises ConflictError if the contents differ.
+        Return False if the archive has more bytes than this node, which must first receive those
+        bytes again. Raises ConflictError if the contents differ.
         """
         if row.ordinal in self._compared:
             return True
@@ -249,8 +258,11 @@ class PieceWriter:
     async def _upload_pieces_from(
         self, start: int, held: _FileSnapshot, pieces: Pieces
     ) -> Pieces | None:
-        """Write the file's bytes from `start` on as pieces, and return all its pieces. Return None
-        if writing stopped because it is no longer needed.
+        """Upload a binlog file's bytes from offset `start` on as small objects (pieces), and return
+        all pieces of the file.
+
+        Return None if the upload stopped because this node is no longer the leader, or because the
+        file was closed and will be uploaded as a whole.
         """
         is_new = False
         while start < held.size:
@@ -261,8 +273,8 @@ class PieceWriter:
             is_new = await self._put(piece, held, pieces)
             pieces, start = pieces.with_piece(piece), end
         if held.row.closed and not is_new:
-            # Mark the file as closed with an empty piece, because the existing pieces may describe
-            # it as open.
+            # Upload an empty object whose metadata says that the binlog file is closed, because the
+            # objects uploaded so far may describe the file as open.
             piece = Piece(held.size, held.size)
             await self._put(piece, held, pieces)
             return pieces.with_piece(piece)
@@ -275,8 +287,9 @@ class PieceWriter:
         return pieces
 
     def _should_keep_uploading(self, held: _FileSnapshot, missing: int) -> bool:
-        """Return whether to keep writing pieces: this node must still be the leader, and the file
-        must not have closed with much left to write.
+        """Return whether to continue the incremental upload of a binlog file. Stop if this node is
+        no longer the leader, or if the file was closed with more than
+        `CLOSED_FILE_BACKLOG_BYTES_MAX` bytes left to upload.
         """
         has_closed = self._log.state.files[-1].ordinal != held.row.ordinal
         return self._leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
@@ -291,8 +304,8 @@ class PieceWriter:
         try:
             await self._runner(self._store.put, key, packed)
         except ConflictError:
-            # An earlier leader wrote the piece first, or the store's reply to an earlier attempt
-            # was lost.
+            # The object already exists: a previous leader uploaded it, or an earlier attempt
+            # succeeded but its reply was lost. Accept the object if its content is identical.
             found = await self._runner(self._store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
             if await self._runner(decode_piece_object, found, key) != data:
                 raise
@@ -320,8 +333,6 @@ class PieceWriter:
         if found is None or len(found.data) < end - start:
             raise purged
         return found.data
-
-    # -- tidying ----------------------------------------------------------------------------
 
     async def _delete_superseded_pieces(self) -> None:
         """Delete the uploaded parts (pieces) of binlog files that a larger object has replaced. A

@@ -25,8 +25,8 @@ from kingbus.texts import unreadable
 
 PIECES_KEY_PREFIX: Final = "open/"
 HEADER_LINE_READ_BYTES: Final = 64 << 10
-"""The number of bytes read at first to get a piece's header line. Only a large GTID set makes the
-line longer.
+"""The size of the first request for the JSON header line of a partial upload (piece) of a binlog
+file. Only a large GTID set makes the line longer, which takes a second request.
 """
 HEADER_LINE_BYTES_MAX: Final = 64 << 20
 PIECE_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
@@ -59,7 +59,7 @@ class Piece:
 
     @property
     def is_whole(self) -> bool:
-        """Whether the piece ends at the end of a transaction."""
+        """Whether this uploaded byte range of a binlog file ends at the end of a transaction."""
         return self.level != MID_TRANSACTION_LEVEL
 
 
@@ -76,8 +76,8 @@ class Pieces:
         self.name = name
         self.all = frozenset(pieces)
         self.last: Piece | None = None
-        """The piece that ends with the last completely archived transaction; None if there is no
-        such transaction.
+        """The uploaded byte range that ends with the binlog file's last completely archived
+        transaction; None if no transaction is completely archived.
         """
         reach = 0
         for piece in sorted(self.all):
@@ -89,7 +89,9 @@ class Pieces:
             ):
                 self.last = piece
         self.parts = self._choose_covering_pieces(self.last.end if self.last is not None else 0)
-        """The pieces to read in order, and the part of each that is needed."""
+        """The uploaded byte ranges from which the binlog file is reassembled, in order, each with
+        the slice of its bytes that is needed.
+        """
 
     def _choose_covering_pieces(self, end: int) -> Sequence[tuple[Piece, slice]]:
         """Choose few pieces that cover the file up to the offset `end`. The pieces must have no gap
@@ -133,8 +135,11 @@ class Pieces:
         return Pieces(self.ordinal, self.name, {*self.all, piece})
 
     def plan_merged_piece(self, bytes_max: int) -> Piece | None:
-        """Return the piece that should replace the last `PIECES_PER_JOIN` pieces; None if they are
-        too few, too large or of different levels.
+        """Plan the merge of a binlog file's last `PIECES_PER_JOIN` uploaded byte ranges (pieces)
+        into one larger object, and return the merged range.
+
+        Return None if there are too few pieces, if the result would exceed `bytes_max`, or if the
+        pieces have gone through different numbers of merges.
         """
         last = [piece for piece, _ in self.parts[-PIECES_PER_JOIN:]]
         if (
@@ -147,7 +152,9 @@ class Pieces:
         return joined if joined.size <= bytes_max else None
 
     def superseded(self) -> list[Piece]:
-        """Return the pieces that a larger piece covers, and that can therefore be deleted."""
+        """Return the uploaded byte ranges (pieces) of this binlog file that a larger piece
+        contains, and that can therefore be deleted from the archive.
+        """
         found: list[Piece] = []
         larger = Piece(0, 0)
         for piece in sorted(self.all, key=lambda each: (each.start, -each.end, -each.level)):
@@ -159,8 +166,11 @@ class Pieces:
 
 
 def _last_piece_sort_key(piece: Piece) -> tuple[int, bool, int]:
-    """Return a sort key for choosing a file's last piece. Among pieces with the same end, an empty
-    piece wins because it is the newest, and otherwise the largest.
+    """Return a sort key that is highest for the uploaded byte range (piece) that reaches furthest
+    into a binlog file.
+
+    Among pieces with the same end, an empty piece wins, because it was written last to mark the
+    file as closed. Otherwise the largest piece wins.
     """
     return piece.end, not piece.size, piece.size
 
@@ -183,7 +193,9 @@ def find_pieces(keys: Iterable[str]) -> list[Pieces]:
 
 
 def key_after_file_pieces(ordinal: int) -> str:
-    """Return a key that sorts after the keys of all pieces of this file and of earlier files."""
+    """Return an object key that sorts after all partial uploads (pieces) of the binlog files up to
+    sequence number `ordinal`. A listing that starts after this key shows only later files.
+    """
     return f"{PIECES_KEY_PREFIX}{ordinal:010}~"
 
 

@@ -61,8 +61,8 @@ class Plan:
     source server.
     """
     index: int
-    """The Raft index that precedes the log's first entry. It is higher than all indexes in the
-    archive, so that the log's files come after the archived files.
+    """The Raft index of the snapshot with which the restored log begins. It is higher than every
+    index recorded in the archive, so that the restored binlog files sort after the archived files.
     """
     identity: int
     """The number from which the relay's server id and UUID are derived; see `Origin.identity`."""
@@ -128,10 +128,11 @@ def plan_restore(
 def _filtered_without_list(
     catalogue: Catalogue, newest: ArchivedFile
 ) -> Sequence[FilteredReplica] | None:
-    """Return the filtered replicas of an archive without a usable list: () if no list is expected,
-    or None if a list may have been lost.
+    """Decide what a restore assumes about replicas that receive only some tables, when the archive
+    has no readable record of such replicas.
 
-    No list is expected from an import, or from a version that predates table filters.
+    Return () if the archive was written by an import or by a kingbus version without table filters,
+    so that no record is expected. Return None (unknown) if a record may have been lost.
     """
     source = newest.origin.source
     is_imported = source is not None and not source.source_address
@@ -150,11 +151,11 @@ def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
 
 
 def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
-    """Return the current description of a file that existed only as pieces when the restore was
-    planned.
+    """During a restore, look up again which archive objects hold a binlog file that was only partly
+    uploaded when the restore was planned.
 
-    A running cluster replaces pieces by larger pieces and then by the whole file, and soon deletes
-    the old objects. Blocks, and raises StoreError.
+    A cluster that is still running merges the partial uploads, later replaces them by the whole
+    file, and soon deletes the old objects. Blocks, and raises StoreError.
     """
     if file.pieces is None:
         return file
@@ -186,7 +187,9 @@ def _files_in_range(
 def _refuse_damaged_entries(
     catalogue: Catalogue, chosen: Sequence[ArchivedFile], *, begins: bool, ends: bool
 ) -> None:
-    """Raise RestoreError for an unreadable entry, unless it is outside the requested range."""
+    """Raise RestoreError if the archive's metadata for a binlog file is damaged or cannot be
+    decrypted, unless --first-file or --last-file excludes that file from the restore.
+    """
     unreadable: dict[str, object] = {**catalogue.damaged, **catalogue.locked}
     for key, why in sorted(unreadable.items()):
         digits = key.rpartition("/")[2].partition("-")[0]
@@ -273,14 +276,12 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
     return files[-count:]
 
 
-# The functions below describe the sources and the earlier file names for the restored log.
-
-
 def _find_sources_by_epoch(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSession]:
-    """Return the source of each epoch, taken from the newest entry that records it.
+    """Return the source server of each epoch (the series of binlog files from one source), taken
+    from the newest archived file that records the server.
 
-    If no entry records an epoch's source, only its version and flavor are known. The next receiver
-    session then begins a new epoch, as it would for another server.
+    If no file records an epoch's source, only its version and flavor are known. The next connection
+    to the source then begins a new epoch, as it would for another server.
     """
     found: dict[int, ReceiverSession] = {}
     for file in reversed(files):
@@ -315,11 +316,11 @@ def _list_earlier_file_names(
 
 
 def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> FileNamesWithEpochs:
-    """Guess the names of the first `count` files, for archives of earlier versions whose entries do
-    not list them.
+    """Guess the names of the relay's first `count` binlog files, for archives from older kingbus
+    versions that do not record the earlier names.
 
-    An epoch prefix in a name shows that the name without the prefix was in use. The other files are
-    assumed to be numbered consecutively.
+    A prefixed name such as `e2-binlog.000001` shows that `binlog.000001` was already in use. The
+    other files are assumed to be numbered consecutively.
     """
     held = {file.row.ordinal: (file.row.served_name, file.row.epoch) for file in files}
     taken = {name for name, _ in held.values()}
@@ -349,8 +350,10 @@ def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> File
 
 
 def _infer_names_already_used(file: ArchivedFile) -> Iterator[str]:
-    """Yield the names that must have been in use already when this file got its served name; see
-    `RelayState.free_name`.
+    """Yield the binlog file names that must have been taken already when the relay named this file.
+
+    The relay adds a prefix to avoid reusing a name (`RelayState.free_name`), so `e2-binlog.000001`
+    shows that `binlog.000001` was taken.
     """
     name, number = file.row.name, 1
     while name != file.row.served_name and number < len(file.row.served_name):

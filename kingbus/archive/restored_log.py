@@ -91,21 +91,23 @@ class RestoredLog:
         """
 
     def _write_initial_snapshot(self, cluster: Cluster, directory: DataDirectory) -> None:
-        """Write the start of the log, as if the member had installed a snapshot."""
+        """Begin the restored Raft log with a snapshot of the state before the first restored binlog
+        file, as if this member had received that snapshot from a leader.
+        """
         index = self._plan.index
         state = RelayState()
         state.skip(index)
         state.drawn_identity = self._plan.identity
         state.backups = self._plan.backups
         state.names_used = UsedBinlogNames(self._plan.names)
-        # Use the compact format for file names where it is worthwhile, because the new cluster has
-        # no older member that could not read it.
+        # Store a long list of used binlog file names in the compact format. Older kingbus versions
+        # cannot read that format, but the new cluster has no other member yet.
         state.packs_names = state.should_compact_file_names
         state.executed = self._plan.files[0].before.copy()
         flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:
-            # Record the flavor, because a log that has had files but no session is assumed to come
-            # from MySQL.
+            # Record that the source is MariaDB. Otherwise a relay that has earlier binlog files but
+            # no recorded source connection assumes MySQL.
             state.source = ReceiverSession(flavor=flavor)
         state.fallen = self._plan.files[0].row.fallen
         state.purged = state.executed.copy()
@@ -158,8 +160,9 @@ class RestoredLog:
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
-        # Record the filtered replicas last, because after a source choice the log accepts events
-        # only from the chosen server.
+        # Write the list of replicas with table filters only after all events. The list is part of
+        # the Raft command that selects the source server, and after that command the log accepts
+        # events only from the selected server.
         if self._plan.filtered:
             choice = SourceChoice(number=1, filtered=self._plan.filtered)
             self._append_raft_entries([encode(Command(source_choice=choice))])
@@ -194,7 +197,8 @@ class RestoredLog:
     def _begin_session(self, epoch: int) -> None:
         session = ReceiverSession()
         session.CopyFrom(self._plan.sources[epoch])
-        # The session gets no member id, because no member received these files from a source.
+        # Leave the member id of this recorded source connection empty, because the binlog files
+        # come from the archive and no member received them from a source.
         session.epoch = epoch
         if self.relays.state.is_empty:
             session.start_set = self._plan.files[0].before.encode()
@@ -231,8 +235,8 @@ class RestoredLog:
             self._append_raft_entries([encode(Command(source_skip=skip))])
 
     def _append_raft_entries(self, data: Sequence[bytes]) -> None:
-        """Append entries to the log, commit them and apply them. They are not synced until the
-        restore ends.
+        """Append entries to the restored Raft log, mark them as committed, and apply them. For
+        speed, nothing is fsynced until the restore ends.
         """
         first = self._log.last_index() + 1
         entries = [
@@ -250,7 +254,10 @@ class RestoredLog:
         self.relays.apply(AppliedBatch(entries=entries))
 
     def _verify_restored_file(self, file: ArchivedFile) -> None:
-        """Raise RestoreError unless the relay now has this file as it is in the archive."""
+        """Check a binlog file after restoring it from the archive. Raises RestoreError unless it is
+        now the relay's newest file, and the executed GTID set matches the set that the archive
+        records.
+        """
         state = self.relays.state
         held = state.files[-1] if state.files else None
         if held is None or (held.ordinal, held.served_name, state.next_sequence) != (

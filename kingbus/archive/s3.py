@@ -71,7 +71,7 @@ class S3Store:
         self._bucket = bucket
         self._prefix = f"{prefix.strip('/')}/" if prefix.strip("/") else ""
         self._unfinished: dict[str, _UnfinishedUpload] = {}
-        """Uploads that this process began or continued, by key."""
+        """The unfinished S3 multipart uploads that this process began or resumed, by object key."""
         self._says_denied = True
         self._connection = Connection(endpoint, region, access_key, secret_key)
         if access_key:
@@ -174,8 +174,6 @@ class S3Store:
     def delete(self, key: str) -> None:
         with self._as_store_errors("DELETE", key):
             self._client.delete_object(**self._bucket_and_key(key))
-
-    # -- large uploads ----------------------------------------------------------------------
 
     def upload(self, key: str) -> "S3Upload":
         with self._as_store_errors("upload", key):
@@ -316,8 +314,6 @@ class S3Store:
         raise StoreError(
             f"{self.shown}{key}: {_error_text(error)}; restarting the upload"
         ) from None
-
-    # -- calls ------------------------------------------------------------------------------
 
     def _bucket_and_key(self, key: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + key}

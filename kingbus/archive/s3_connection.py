@@ -59,7 +59,9 @@ class Connection:
         self._session: Any = None
         self._loader: Any = None
         self._clients: dict[float, Any] = {}
-        """The clients of the current session, by their connect timeout."""
+        """The S3 clients of the current boto3 session, keyed by their connect timeout in
+        seconds.
+        """
         self._files_read: list[tuple[int, ...]] = []
         self._reread_at = math.inf
 

@@ -46,7 +46,9 @@ class Store(Protocol):
         ...
 
     def put(self, key: str, data: bytes) -> None:
-        """Write a small object."""
+        """Write a small object to the archive in a single request. Raises ConflictError if the key
+        already exists.
+        """
         ...
 
     def upload(self, key: str) -> Upload:

@@ -38,8 +38,8 @@ class Fault:
 
 
 def find_catalogue_faults(catalogue: Catalogue) -> Iterator[Fault]:
-    """Yield the faults that the catalogue and the store's listing reveal, without reading any
-    binlog file. Raises StoreError.
+    """Yield the archive's problems that show without reading any binlog file: unreadable metadata,
+    missing objects, gaps between files, and a damaged list of backups. Raises StoreError.
     """
     objects = set(catalogue.store.names(FILES_KEY_PREFIX))
     for key, why in sorted(catalogue.damaged.items()):
@@ -67,8 +67,10 @@ def find_missing_files_and_gaps(
 
 
 def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
-    """Return the name of each file that follows an accepted gap, with the missing GTIDs. Such a gap
-    is not a fault, because it cannot be repaired.
+    """Return the name of each archived binlog file before which an operator accepted missing
+    transactions (`kingbus source accept-gap`), with the missing GTIDs.
+
+    Verification does not count such a gap as a fault, because it cannot be repaired.
     """
     return [
         (file.row.served_name, str(missing_before(file.row)))
@@ -80,8 +82,8 @@ def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
 def find_gap_before_local_log(
     files: Sequence[ArchivedFile], held: Sequence[FileRow]
 ) -> Iterator[Fault]:
-    """Yield a fault if files are missing between the archive and the log, because they were purged
-    before they were archived.
+    """Yield a fault if binlog files are missing between the newest archived file and the node's
+    oldest local file. That happens if files were purged before they were archived.
     """
     if files and held and held[0].ordinal > files[-1].row.ordinal + 1:
         yield _build_gap_fault(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))

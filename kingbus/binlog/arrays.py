@@ -1,4 +1,6 @@
-"""The type of the arrays that hold a number for each event."""
+"""Defines the type of the numpy arrays that hold one integer, such as an offset or a size, per
+binlog event.
+"""
 
 import numpy as np
 import numpy.typing as npt

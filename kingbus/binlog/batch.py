@@ -1,7 +1,8 @@
-"""Builds the metadata of a batch, the packets of one file that become one entry of the log.
+"""Builds the metadata of a batch: consecutive MySQL packets of one binlog file that are stored
+together as one Raft log entry.
 
-Positions are 64-bit and count from the start of the file. Packets are counted from the start of the
-batch.
+Binlog positions are 64-bit and count from the start of the file. Packets are counted from the start
+of the batch.
 """
 
 from dataclasses import dataclass, field
@@ -37,7 +38,10 @@ class CompletedPart:
 
 @dataclass(slots=True)
 class BatchBuilder:
-    """Collects the metadata of the next batch, whose packets are contiguous in file and memory."""
+    """Collects the metadata (positions, GTIDs, packet offsets) of the binlog events that will form
+    the next Raft log entry. The events are contiguous both in the binlog file and in the receive
+    buffer.
+    """
 
     start_position: int
     gap_before: int = 0
@@ -50,7 +54,7 @@ class BatchBuilder:
     first_time: int = 0
     last_time: int = 0
     started: int = 0
-    """The number of transactions that start in the batch."""
+    """The number of transactions whose first event is in this batch of binlog events."""
     closed: int = 0
     """The number of transactions that both start and end in this batch of events. It equals
     `started`, or is one less if the last transaction continues.
@@ -63,7 +67,9 @@ class BatchBuilder:
     _transaction_packets: list[NDArray[np.uint32]] = field(default_factory=list)
 
     def add_packets(self, offsets: NDArray[np.int64], byte_count: int) -> None:
-        """Add packets at `offsets` from the batch's first byte, `byte_count` bytes in total."""
+        """Add MySQL packets to this batch of binlog events. `offsets` are their start offsets from
+        the batch's first byte, and `byte_count` is their total size.
+        """
         self._offsets.append(offsets.astype(np.uint32))
         self.packets += len(offsets)
         self.bytes += byte_count
@@ -73,7 +79,9 @@ class BatchBuilder:
         self.last_time = last or self.last_time
 
     def add_transactions(self, packets: NDArray[np.int64], runs: list[Run]) -> None:
-        """Add transactions that start in the batch, given their first packets and their GTIDs."""
+        """Record the transactions that start in this batch of binlog events. `packets` has the
+        index of each transaction's first packet, and `runs` has their GTID ranges.
+        """
         self._transaction_packets.append(packets.astype(np.uint32))
         self.started += len(packets)
         for run in runs:
@@ -98,19 +106,25 @@ class BatchBuilder:
             self.closes_transaction = True
 
     def mark_visible(self, *, packets: int, byte_count: int, events: int, position: int) -> None:
-        """Record that no transaction is open after the first `packets` packets, at `position`."""
+        """Record that the batch's first `packets` packets end at a transaction boundary, at binlog
+        `position`. Replicas may be sent the events up to there.
+        """
         self.visible.packets = packets
         self.visible.bytes = byte_count
         self.visible.events = events
         self.visible.position = position
 
     def unfinished_gtid_range(self) -> Run:
-        """Return the GTID of the transaction that starts in this batch and does not end in it."""
+        """Return the GTID of the last transaction in this batch of binlog events, as a range of
+        one. Call this only if that transaction continues in the next batch.
+        """
         last = self.runs[-1]
         return Run(uuid=last.uuid, tag=last.tag, first=last.last, last=last.last)
 
     def completed_gtid_ranges(self) -> list[Run]:
-        """Return the GTIDs of the transactions that start and end in this batch."""
+        """Return the GTID ranges of the transactions that both start and end in this batch of
+        binlog events, leaving out a last transaction that is unfinished.
+        """
         if self.started == self.closed:
             return self.runs
         last = self.runs[-1]

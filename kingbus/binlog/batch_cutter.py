@@ -12,7 +12,9 @@ from kingbus.pb.command_pb2 import EventBatch, SourceSkip
 
 @dataclass(slots=True, kw_only=True)
 class IngestedBatch:
-    """A finished batch, ready to become an entry of the log: its metadata and its packets."""
+    """Consecutive binlog events from the source that are ready to be stored as one Raft log entry:
+    the raw MySQL packets and their metadata.
+    """
 
     meta: EventBatch
     packets: bytes
@@ -20,7 +22,12 @@ class IngestedBatch:
 
 
 class BatchCutter:
-    """Cuts parsed packets into batches. The parsers add to `builder`; batches wait in `ready`."""
+    """Groups the parsed MySQL packets from the source into batches, each of which becomes one Raft
+    log entry.
+
+    The parsers add packets to `builder`, and finished batches wait in `ready` until they are
+    collected.
+    """
 
     def __init__(self, state: StreamState) -> None:
         self._state = state
@@ -32,7 +39,9 @@ class BatchCutter:
         self.last_event_time = 0
 
     def begin(self) -> None:
-        """Start a new batch at the stream's current position, unless a batch is being built."""
+        """Start a new batch of events (the next Raft log entry) at the current binlog position,
+        unless the current batch already has packets.
+        """
         state = self._state
         if self.builder.packets:
             return
@@ -58,14 +67,18 @@ class BatchCutter:
         builder.visible.last_time = builder.last_time
 
     def drop(self, stop: int) -> None:
-        """Discard a packet that ends at `stop`, after making a batch of the packets before it."""
+        """Discard the packet that ends at buffer offset `stop`, such as a heartbeat. The packets
+        before it are first emitted as a batch, because the packets of one Raft log entry must be
+        contiguous.
+        """
         if self.builder.packets:
             self.emit_all_packets()
         self._state.buffer.base = stop
 
     def emit_complete_transactions(self) -> None:
-        """Cut a batch after the last complete transaction. The remaining packets are scanned
-        again.
+        """Emit the buffered events up to the end of the last complete transaction as a batch (one
+        Raft log entry). The parser is rewound to that point, so the packets of the unfinished
+        transaction are scanned again.
         """
         state = self._state
         builder, visible = self.builder, self.builder.visible
@@ -107,8 +120,11 @@ class BatchCutter:
         self.ready.append(IngestedBatch(meta=meta, packets=packets, events=events))
 
     def number(self, meta: EventBatch, byte_count: int, events: int) -> None:
-        """Stamp a batch's metadata with the channel, the receiver's session, the next sequence
-        number and the file name, and update the stream's counters.
+        """Complete the metadata of a batch of binlog events, and add the batch to the event and
+        byte counters.
+
+        The metadata gets the replication channel, the id of the current source connection, the
+        batch's sequence number within that connection, and the binlog file name.
         """
         state = self._state
         meta.channel = state.resume.channel
@@ -123,8 +139,9 @@ class BatchCutter:
         self.last_event_time = meta.last_time or self.last_event_time
 
     def skip(self) -> SourceSkip:
-        """Build the Raft log entry that records a range of the binlog file that the source skipped.
-        No packet may be pending.
+        """Build the Raft log entry that records a range of the binlog file that the source did not
+        send, because the relay already has those transactions. All received packets must have been
+        emitted first.
         """
         state = self._state
         assert not self.builder.packets and not self.ready
@@ -142,11 +159,11 @@ class BatchCutter:
         return skip
 
     def _store_first_sequence(self, meta: EventBatch) -> None:
-        """Store the first packet's sequence number in `meta` if the batch's numbers are
-        consecutive.
+        """Store the MySQL sequence number of the batch's first packet in `meta`, if the batch's
+        packets are numbered consecutively.
 
-        Each number was checked when its packet arrived, and a discarded packet ends the batch. So
-        the last number shows whether one is missing.
+        Each number was checked when its packet arrived, and a discarded packet ends the batch.
+        Comparing the first and the last number therefore shows whether a number is missing.
         """
         state = self._state
         if not state.is_numbered:

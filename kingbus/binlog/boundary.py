@@ -110,7 +110,9 @@ QUERY_PREFIX_BYTES: Final = 16
 
 
 def classify_query(text: bytes) -> EventClass:
-    """Return the class of a QUERY event from its statement, or from the first QUERY_HEAD bytes."""
+    """Return a QUERY event's role in a transaction, such as BEGIN or END, from its statement. The
+    first `QUERY_PREFIX_BYTES` bytes of the statement are enough.
+    """
     if text.startswith((b"BEGIN", b"XA START")):
         return EventClass.BEGIN
     if text.startswith(b"COMMIT"):
@@ -134,7 +136,9 @@ class TransactionPhase(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class OpenTransaction:
-    """The state of a transaction that continues after a run of events."""
+    """The parser's state for a transaction whose first events have been read, but whose last event
+    has not arrived yet.
+    """
 
     stop: int = 0
     """The transaction's end position according to its GTID event; 0 if unknown."""
@@ -143,12 +147,12 @@ class OpenTransaction:
 
 @dataclass(slots=True, kw_only=True)
 class TransactionBoundaries:
-    """Where transactions start and end in a run of events.
+    """The event indexes at which transactions start and end within a sequence of binlog events.
 
-    `starts[i]` is the first event of the i-th transaction that starts in the run, and `stops[i]`
-    the event after its last one. The last transaction has no stop if it continues after the run.
-    `carried_stop` is the event after the end of the transaction that was open before the run, -1 if
-    there was none or it continues.
+    `starts[i]` is the first event of the i-th transaction that starts in the sequence, and
+    `stops[i]` is the event after its last event. The last transaction has no stop if it continues
+    after the sequence. `carried_stop` is the stop of the transaction that was already open before
+    the sequence; it is -1 if none was open or that transaction still continues.
     """
 
     starts: IndexArray
@@ -158,8 +162,8 @@ class TransactionBoundaries:
 
     @property
     def visible(self) -> int | None:
-        """The number of leading events after which no transaction is open; None means all
-        events.
+        """The number of binlog events before the unfinished last transaction; only these events may
+        be sent to replicas. None if no transaction is unfinished.
         """
         if self.open is None:
             return None
@@ -167,7 +171,9 @@ class TransactionBoundaries:
 
 
 class OutsideTransactionError(InconsistentTransactionError):
-    """An event outside of any transaction that must be inside one; `event` is its index."""
+    """A binlog event that must be part of a transaction, such as a row event, appeared between
+    transactions. `event` is the event's index in the parsed sequence.
+    """
 
     def __init__(self, event: int, *, behind_transaction: bool) -> None:
         super().__init__("an event that belongs in a transaction is outside of any")
@@ -222,8 +228,9 @@ def split_by_rules(
     """
     size = len(codes)
     starts = np.flatnonzero(_IS_GTID_CLASS[codes])
-    # Find the event that decides whether each transaction is a single statement. The search starts
-    # after a plain GTID event, but at a GTID event that is also a BEGIN.
+    # For each transaction, find the first BEGIN or statement event, which shows whether the
+    # transaction is a single statement or runs until COMMIT. The search starts after a MySQL GTID
+    # event, but at a MariaDB GTID event that replaces BEGIN.
     begins = starts + (codes[starts] == EventClass.GTID)
     if carried is not None:
         begins = np.concatenate(([0], begins))
@@ -260,7 +267,8 @@ def _validated_split(
     """Check that each event is inside or outside of a transaction, as its class requires."""
     size = len(codes)
     depth = np.zeros(size + 1, dtype=np.int8)
-    # Plain indexing is enough here, because no two transactions start at the same event.
+    # numpy's `+=` counts a repeated index only once. That is safe here, because no two transactions
+    # start at the same event.
     depth[starts] += 1
     np.subtract.at(depth, stops, 1)
     depth[0] += carried is not None
@@ -337,7 +345,8 @@ class TransactionBoundaryParser:
 def split_event_by_event(
     codes: EventCodeArray, *, carried: OpenTransaction | None
 ) -> TransactionBoundaries:
-    """Split a run like `split_by_rules`, for streams whose transactions may lack a GTID event.
+    """Find the transaction boundaries in a sequence of binlog events by examining each event in
+    turn. Unlike the faster `split_by_rules`, this also works for transactions without a GTID event.
 
     Raises InconsistentTransactionError.
     """

@@ -35,12 +35,12 @@ def append_crc(event_without: BytesLike) -> bytes:
     return bytes(event_without) + crc32(event_without).to_bytes(CRC_BYTES, "little")
 
 
-# Checks many events with one CRC of the whole run. After an intact event the CRC's register always
-# has the same value. The header of the next packet changes it to a value that depends only on that
-# header. Its difference from the register's initial value is XORed into the event's first four
-# bytes. Then the register after them is the same as in a CRC of the event alone. A single wrong
-# event is found as reliably as by its own CRC; two wrong ones hide each other with a probability of
-# 2^-32.
+# The code below verifies the checksums of many binlog events with a single crc32 call over their
+# packets. After an intact event, the CRC register always has the same value, and the next packet
+# header changes it to a value that depends only on that header. XORing that value's difference from
+# the initial register into the next event's first four bytes makes the CRC continue as if it had
+# restarted at that event. One corrupt event is found as reliably as by its own CRC; two corrupt
+# events hide each other with a probability of 2^-32.
 
 _PACKET_HEADER: Final = 5
 """The bytes before each event: the packet's length, its sequence number, and the OK byte, which is
@@ -68,7 +68,9 @@ after five bytes, starting from a register of 0.
 
 
 def _crc_register_after_header(words: NDArray[np.uint32], register: int) -> NDArray[np.uint32]:
-    """Return the CRC register after each packet header that consists of a word and a zero byte."""
+    """Return the CRC32 state after each five-byte prefix of a binlog event, starting from the state
+    `register`. A prefix is the MySQL packet header, given in `words`, followed by the zero OK byte.
+    """
     mixed = words ^ np.uint32(register)
     found: NDArray[np.uint32] = _FIVE_BYTE_CRC_TABLE[0][mixed & 0xFF]
     found ^= _FIVE_BYTE_CRC_TABLE[1][mixed >> 8 & 0xFF]

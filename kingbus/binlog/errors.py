@@ -1,7 +1,8 @@
-"""Errors of events and of a source's stream.
+"""Defines the exceptions for malformed binlog events and for failures of the replication stream
+from the source.
 
-After a `SourceError` the receiver reconnects, unless it is `fatal`: then an operator is needed
-(status `error`).
+After a `SourceError` the relay reconnects to the source, unless the error is `fatal`. Replication
+then stops with the status `error` until an operator acts.
 """
 
 from typing import ClassVar, Final
@@ -41,7 +42,9 @@ class FatalSourceErrorPacket(SourceErrorPacket):
 
 
 class ReplacedAtSourceError(SourceErrorPacket):
-    """The source ended this dump because of another one with the cluster's uuid."""
+    """The source ended the relay's replication connection, because another replica connected with
+    the same server UUID or server id.
+    """
 
     hint = (
         "A newer leader of this cluster is pulling, or another server uses the cluster's uuid or "
@@ -67,7 +70,9 @@ class BrokenFileError(FatalSourceErrorPacket):
 
 
 class NextFileError(SourceError):
-    """The rest of the source's file is unusable, so the receiver must continue by GTID set."""
+    """The rest of the source's current binlog file is unusable, so the relay must reconnect and
+    request events by GTID set instead of by position.
+    """
 
 
 class SourceLostTailError(SourceError):
@@ -81,9 +86,10 @@ class SourceLostTailError(SourceError):
 
 
 class DumpStartsMidFileError(SourceError):
-    """The source starts in the middle of a file that the relay does not have.
+    """The source began sending in the middle of a binlog file of which the relay has no part yet.
 
-    MariaDB 11.4 and later do this because of their GTID index. Ask for the file's head first.
+    MariaDB 11.4 and later do this because of their GTID index. The relay must first request the
+    file's initial events (FORMAT_DESCRIPTION and GTID_LIST) separately.
     """
 
     def __init__(self, file_name: str, position: int) -> None:
@@ -92,7 +98,9 @@ class DumpStartsMidFileError(SourceError):
 
 
 class FileHeadReceivedError(SourceError):
-    """The requested first events of a file were received, so the dump is no longer needed."""
+    """Ends a replication stream that was opened only to fetch a binlog file's first events (up to
+    PREVIOUS_GTIDS or GTID_LIST), once those events have arrived. This is not a failure.
+    """
 
 
 class DifferentFileError(SourceError):
@@ -137,7 +145,10 @@ class EventTooLargeError(SourceError):
 
 
 class InconsistentTransactionError(SourceError):
-    """Transactions do not start and end where the events say. A retry would not help."""
+    """The source's binlog events do not form valid transactions; for example, a transaction starts
+    inside another transaction, or a GTID is repeated. The error is fatal, because a retry would
+    receive the same events.
+    """
 
     fatal = True
 
@@ -224,8 +235,9 @@ FATAL_SERVER_ERROR_CODES: Final = frozenset(
         4151,  # MariaDB reports that the account is locked.
     )
 )
-"""The server errors that need an operator. During a login, every error that is not temporary needs
-one.
+"""The MySQL and MariaDB error codes that retrying cannot fix, so that replication stops until an
+operator acts. During a login, every error that is not in `TEMPORARY_ERROR_CODES` is treated that
+way.
 """
 
 

@@ -135,8 +135,9 @@ class EventReader:
         if (stops[plain] - places[plain] < GTID_BYTES_MIN).any():
             return None
         u64, at = self._buffer.unaligned_int_view("<u8"), places[plain]
-        # Build one row for each event: the uuid, the tag and the tag's length, which together
-        # identify a run, and then the transaction number.
+        # Build one array row per GTID event: the server uuid, the tag and the tag's length,
+        # followed by the transaction number. Neighbouring rows can then be compared to find ranges
+        # of consecutive GTIDs.
         rows = np.zeros((len(places), 2 + TAG_LENGTH_IN_WORDS + 2), dtype=np.uint64)
         rows[plain, 0], rows[plain, 1] = u64[at + GTID_UUID_OFFSET], u64[at + GTID_UUID_OFFSET + 8]
         rows[plain, -1] = u64[at + GTID_NUMBER_OFFSET]
@@ -276,7 +277,9 @@ class EventReader:
         )
         classes[is_begin] = EventClass.BEGIN
         classes[is_commit] = EventClass.END
-        # The other relevant statements start with one of a few letters, in either case.
+        # Other statements that begin or end a transaction, such as ROLLBACK or XA START, start with
+        # B, C, R or X in either case. Only statements with those first letters need the slower
+        # check.
         rest = _MAY_START_BOUNDARY[bytes8[texts]] & ~is_begin & ~is_commit
         for query in np.flatnonzero(rest).tolist():
             start, stop = int(texts[query]), int(stops[query])

@@ -144,7 +144,9 @@ class Gtid:
     committed: int = 0
     """The original commit time in microseconds since 1970; 0 if unknown."""
     committed_here: int = 0
-    """The commit time at the server that logged it. Only read from a tagged event."""
+    """MySQL's `immediate_commit_timestamp`: the commit time, in microseconds since 1970, at the
+    server that wrote this binlog. It is read only from tagged GTID events, and is 0 otherwise.
+    """
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Gtid":
@@ -326,7 +328,10 @@ _STATUS_VAR_UPDATED_DB_NAMES = 12
 _DB_NAMES_OMITTED_COUNT = 254
 _GTID_FLAGS, _COLLATIONS = 130, 131
 _ALTER_END_FLAGS = 4 | 8
-"""MariaDB's flags for the end of a two-phase ALTER. The sequence number of its start follows."""
+"""The bits in a QUERY event's GTID-flags status variable with which MariaDB marks the commit or
+rollback of a two-phase ALTER. If either bit is set, the sequence number of the ALTER's start
+follows.
+"""
 _STATUS_VAR_SIZES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
     128: 3, 129: 8,
@@ -405,12 +410,16 @@ def status_variable_offsets(variables: bytes) -> dict[int, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat:
-    """The source's position, sent while there are no events, or after skipped ones."""
+    """A heartbeat event, which carries the source's current binlog file and position. The source
+    sends one while it has no events to send, and after it has skipped transactions.
+    """
 
     file_name: str
     position: int
     is_whole: bool
-    """Whether the position is complete (V2) or has only the lower 32 bits (V1)."""
+    """Whether the heartbeat carries the full 64-bit binlog position, as HEARTBEAT_V2 does. The
+    older heartbeat event normally has only the lower 32 bits.
+    """
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Heartbeat":

@@ -99,8 +99,11 @@ class FileTracker:
     def format_description(
         self, at: int, stop: int, header: EventHeader, event: memoryview
     ) -> None:
-        """Handle a file's FORMAT_DESCRIPTION, which begins a batch unless the relay has the
-        file.
+        """Handle the FORMAT_DESCRIPTION event at the start of a source's binlog file.
+
+        For a new file, the event begins a new batch (Raft log entry). If the relay already stores
+        the file, the event is only checked and discarded. Raises DifferentFileError if its
+        timestamp differs from the stored file's.
         """
         state = self._state
         if not state.expects_description:
@@ -169,7 +172,8 @@ class FileTracker:
             )
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
         # Check for missing transactions before clearing `expects_previous_gtids`. While that flag
-        # is set, the file's first events cannot be stored.
+        # is set, the new file's first events are not written to the Raft log, so a GapError leaves
+        # no trace of the file.
         if state.resume.gtid_mode and not state.resume.executed.contains(previous):
             raise GapError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
@@ -218,7 +222,12 @@ class FileTracker:
         self.skip_to_position(position, "heartbeat")
 
     def skip_to_position(self, position: int, what: str) -> None:
-        """Move the stream to `position`, which leaves a gap if it is not the current position."""
+        """Advance the stream to binlog `position`, after the source has skipped transactions that
+        the relay already has.
+
+        `what` names the event that revealed the skip, for error messages. Raises a SourceError if
+        the source may not skip here, as inside a transaction.
+        """
         state = self._state
         if state.resume.by_position and state.is_held_file and state.cursor < state.held_end:
             raise SourceLostTailError(

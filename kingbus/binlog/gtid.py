@@ -79,7 +79,8 @@ class _Intervals:
         self.starts = starts
         self.ends = ends
         self._text = ""  # This caches the formatted text of the leading intervals.
-        # This many intervals are in the cached text. Later intervals may still change.
+        # This is the number of leading GTID intervals whose formatted text is cached in `_text`.
+        # Later intervals may still change.
         self._texts = 0
 
     @classmethod
@@ -204,10 +205,12 @@ class _Intervals:
         return self._intersect_arrays(*other._as_numpy_views())
 
     def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> "_Intervals":
-        """Return the intersection with intervals that are in order and do not touch.
+        """Return the intersection of this set with the intervals given by `starts` and `ends`,
+        which must be sorted and must not touch.
 
-        Each piece starts where one side starts inside an interval of the other, or where both
-        start, and ends in the same way. As no two pieces touch, the starts and ends form pairs.
+        Each resulting interval starts at a start of one input that lies inside the other input, and
+        ends at such an end. No two resulting intervals touch, so the sorted starts and ends pair
+        up.
         """
         mine, my_ends = self._as_numpy_views()
         begins = _merge_sorted(
@@ -258,7 +261,9 @@ class _Intervals:
         return self._text + _format_interval(self.starts[last], self.ends[last])
 
     def _invalidate_text_cache(self, first: int) -> None:
-        """Drop the cached text, as the interval at `first` and later ones may change."""
+        """Discard the cached text form of the GTID intervals if the text includes the interval at
+        index `first`, which is about to change.
+        """
         if first < self._texts:
             self._text, self._texts = "", 0
 
@@ -268,10 +273,10 @@ def _format_interval(start: int, end: int) -> str:
 
 
 def _format_many_intervals(starts: _Uint64Array, ends: _Uint64Array) -> str:
-    """Format many intervals at once, with a colon after each.
+    """Format many GTID intervals at once as text like `1-5:7:`, with a colon after each interval.
 
-    Formatting a list of numbers takes half the time of formatting each one. The last number of an
-    interval is made negative, which supplies the hyphen.
+    Calling `str` on one list of numbers takes half the time of formatting each number. The last
+    number of an interval is negated, so that its minus sign supplies the hyphen.
     """
     numbers = np.empty((len(starts), 2), dtype=np.int64)
     numbers[:, 0], numbers[:, 1] = starts, ends
@@ -312,8 +317,6 @@ class GtidSet:
 
     def __init__(self) -> None:
         self._groups: dict[tuple[bytes, str], _Intervals] = {}
-
-    # -- text -------------------------------------------------------------------------------
 
     @classmethod
     def parse(cls, text: str) -> "GtidSet":
@@ -358,10 +361,12 @@ class GtidSet:
             raise MalformedGtidSetError(f"no transaction numbers after tag {tag!r} in a GTID set")
 
     def _parse_bulk(self, group: str) -> bool:
-        """Parse a long group with numpy, if it has no tags and its intervals are in order.
+        """Parse one server's part of a GTID set (`uuid:1-5:7:...`) with numpy, which is faster for
+        a long text, and add it to this set.
 
-        Servers write groups in that form. Return False for any other group, which is then parsed
-        field by field, where errors are reported.
+        This works if the text has no tags and its intervals are in order, as servers write them.
+        Return False for any other text; the caller then parses it field by field and reports
+        errors.
         """
         uuid_text, _, text = group.partition(":")
         if _UUID_PATTERN.fullmatch(uuid_text) is None or not text.isascii():
@@ -432,8 +437,6 @@ class GtidSet:
         """
         return sum(map(len, self._groups.values()))
 
-    # -- binary -----------------------------------------------------------------------------
-
     @classmethod
     def decode(cls, data: bytes | bytearray | memoryview) -> "GtidSet":
         """Decode a set in either binary format. `data` must be exactly one set.
@@ -486,8 +489,6 @@ class GtidSet:
             parts.append(self._groups[uuid, tag].encode())
         return b"".join(parts)
 
-    # -- change -----------------------------------------------------------------------------
-
     def add(self, uuid: bytes, tag: str, first: int, last: int) -> None:
         """Add the numbers `first` to `last`, inclusive. This is O(1) if they come after all
         others.
@@ -525,8 +526,6 @@ class GtidSet:
             else:
                 self._groups[key] = mine.union(theirs)
 
-    # -- new sets ---------------------------------------------------------------------------
-
     def copy(self) -> "GtidSet":
         result = GtidSet()
         result._groups = {key: intervals.copy() for key, intervals in self._groups.items()}
@@ -563,8 +562,6 @@ class GtidSet:
         }
         return result
 
-    # -- queries ----------------------------------------------------------------------------
-
     def contains(self, other: "GtidSet") -> bool:
         """Return whether `other` is a subset of this set."""
         for key, theirs in other._groups.items():
@@ -582,9 +579,9 @@ class GtidSet:
         return intervals is not None and intervals.has(first, last + 1)
 
     def overlaps(self, other: "GtidSet") -> bool:
-        """Return whether any GTID is in both sets. The time depends on the smaller set.
+        """Return whether any GTID is in both sets. The running time depends on the smaller set.
 
-        Dumps use the alias `meets`, a method that `mariadb_gtid.Position` also has.
+        The alias `meets` lets callers treat a GTID set and a MariaDB GTID position alike.
         """
         few, many = (self, other) if len(self._groups) < len(other._groups) else (other, self)
         for key, theirs in few._groups.items():
@@ -633,8 +630,8 @@ domain.
 """
 
 SkippedGtids: TypeAlias = ReplicaGtids | MariadbSkipWindow
-"""The transactions that a dump skips: those that the replica has, and those after the end that it
-asked for.
+"""The transactions that are not sent to a replica: the transactions that the replica already has,
+and any after the end that it requested, as with START SLAVE UNTIL.
 """
 
 

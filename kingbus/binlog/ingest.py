@@ -1,17 +1,16 @@
-"""Cuts a source's stream into batches for the log.
+"""Parses the binlog stream from the source, and groups the events into batches, each of which
+becomes one Raft log entry.
 
-Bytes are read into `free` (or passed to `receive`), and complete batches are returned by `take`. It
-raises an error of `binlog.errors` after it has returned everything before the error. At most one
-batch and one packet of 16 MiB are held in memory.
+The caller reads bytes into the memory from `free`, or passes them to `receive`. `take` returns the
+finished batches, and raises a parse error only after it has returned all events before the error.
+At most one batch and one packet of 16 MiB are held in memory.
 
-The work is done by these parts, which share a `StreamState`::
-
-    steady_parser       the steady path (`take_steady`): a few small transactions in one pass
-    packet_scanner      the general path: checks packet numbers, and passes on
-     |- run_parser      runs of ordinary events, with numpy
-     |- large_parser    events of 16 MiB or more
-     |- file_tracker    file changes, heartbeats and gaps
-    batch_cutter        makes batches of what they have parsed
+These modules do the work, and share a `StreamState`:
+* `steady_parser` is the fast path, which parses a few small transactions in one pass.
+* `packet_scanner` handles all other input. It checks packet numbers, and passes ordinary events to
+  `run_parser`, events of 16 MiB or more to `large_parser`, and file changes and heartbeats to
+  `file_tracker`.
+* `batch_cutter` groups the parsed events into batches.
 """
 
 from typing import Final
@@ -43,7 +42,10 @@ packet must fit into one entry.
 
 
 class IngestStream:
-    """Turns the bytes of a source's dump into batches. Do not use it again after an error."""
+    """Parses the raw bytes of a replication connection to the source into batches of binlog events,
+    each of which becomes one Raft log entry. An instance must not be used again after it has raised
+    an error.
+    """
 
     def __init__(
         self,
@@ -57,13 +59,13 @@ class IngestStream:
         is_numbered: bool = True,
         head_only: bool = False,
     ) -> None:
-        """Create the parser for a dump that starts at `resume`.
+        """Create the parser for a binlog stream that the source starts at `resume`.
 
         `first_rotate_has_crc` says that the connection announced a checksum other than NONE.
         `is_numbered` says that packets have consecutive sequence numbers; on compressed connections
-        a source skips some. With `head_only` the stream ends with HeadReceivedError after the first
-        events of a file. Tests lower `packet_length_max`, so that events of several packets need
-        not have 16 MiB.
+        a source skips some. With `head_only` the stream ends with `FileHeadReceivedError` after the
+        first events of a file. Tests lower `packet_length_max`, so that events of several packets
+        need not have 16 MiB.
         """
         assert entry_bytes_max >= ENTRY_BYTES_MAX
         assert 0 < batch_bytes <= entry_bytes_max
@@ -107,7 +109,9 @@ class IngestStream:
 
     @property
     def has_failed(self) -> bool:
-        """Whether `take` will raise an error after returning everything before it."""
+        """Whether the binlog stream has hit an error. `take` first returns the events that preceded
+        the error, and then raises the error.
+        """
         return self._failure is not None
 
     @property
@@ -125,10 +129,11 @@ class IngestStream:
 
     @property
     def skipped(self) -> tuple[str, int, int] | None:
-        """The file, start and end of a range that the source has skipped after the last batch.
+        """The binlog range that the source has skipped since the last stored event, as (file name,
+        start, end).
 
         This is None unless the skip is the last thing that the source sent. The source skips only
-        transactions that the relay had when it requested the dump.
+        transactions that the relay already had when it connected.
         """
         state = self._state
         is_between = not self._batches.builder.packets and state.transactions.open is None
@@ -142,8 +147,10 @@ class IngestStream:
         return None
 
     def take_skip_entry(self) -> SourceSkip:
-        """Return a Raft log entry that records the range of the file that the source has skipped
-        (`skipped`). Call this after `take`.
+        """Return a Raft log entry that records the binlog range that the source has just skipped
+        because the relay already has its transactions.
+
+        Call this only after `take` has collected all batches, and only if `skipped` is not None.
         """
         assert self.skipped is not None
         return self._batches.skip()
@@ -159,18 +166,22 @@ class IngestStream:
             view = view[count:]
 
     def fail(self, error: SourceError) -> None:
-        """End the stream with an error that was found outside of it."""
+        """End the binlog stream with an error that the caller has found, such as a missing
+        semi-sync header. Complete transactions that were received before are still returned.
+        """
         if self._failure is None:
             self._advance(idle=True)
         if self._failure is None:
             self._record_failure(error)
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:
-        """Parse the received bytes, and return the batches that are complete.
+        """Parse the bytes received from the source, and return the finished batches of events, each
+        of which becomes one Raft log entry.
 
-        `idle` says that there is nothing more to read now, so everything up to the end of the last
-        transaction is returned. An open transaction is only returned in full batches. Raises
-        SourceError after everything before the error was returned.
+        Pass `idle` if the socket has nothing more to read; all complete transactions are then
+        returned without waiting for a full batch. Events of an unfinished transaction are returned
+        only in full batches. Raises SourceError once all events before the error have been
+        returned.
         """
         self._advance(idle=idle)
         ready, self._batches.ready = self._batches.ready, []
@@ -179,21 +190,22 @@ class IngestStream:
         return ready
 
     def is_steady(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Return whether the fast parser for small transactions (`take_steady`) could handle
-        ordinary transactions now.
+        """Return whether the next bytes from the source may be given to `take_steady`, the
+        low-latency parser for small transactions. That requires a stream that has not failed, has
+        no buffered bytes, and is between two transactions.
         """
         return self._failure is None and self._steady.is_ready(semi_sync)
 
     def take_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """Parse the source's next bytes on the steady path, the fast path for small transactions.
+        """Parse a few small transactions from the source with the low-latency parser, and return
+        them as one batch, the same batch that `take` would return.
 
-        The result is the batch that `take` would return. If anything in `data` is unusual, this
-        returns None and changes nothing. Bytes that were not used belong in the next call, or to
-        the general path. `semi_sync` is the semi-sync stream that feeds this stream, if there is
-        one. More than `unasked_bytes_max` bytes count as unusual unless the source asks for an
-        acknowledgement.
+        If anything in `data` needs the general parser, return None and change nothing. The caller
+        must pass unused bytes to the next call or to the general parser. `semi_sync` is the
+        semi-sync stream that feeds this stream, if any. Data longer than `unasked_bytes_max` is
+        accepted only if the source requests a semi-sync acknowledgement.
         """
         if self._failure is not None:
             return None
@@ -239,9 +251,10 @@ class IngestStream:
         return error
 
     def _record_failure(self, error: SourceError) -> None:
-        """Record the error, and make a batch of the transactions that were complete before it.
+        """Record an error in the source's binlog stream, but keep the transactions that were
+        complete before the error, so that they can still be stored.
 
-        The next session asks the source for the rest again.
+        The next connection requests the remaining events from the source again.
         """
         self._failure = error
         try:
@@ -263,17 +276,23 @@ class IngestStream:
 
     @property
     def events(self) -> int:
-        """The number of events in all batches so far."""
+        """The total number of binlog events that this stream has prepared for the Raft log so
+        far.
+        """
         return self._batches.events
 
     @property
     def bytes(self) -> int:
-        """The total size of the packets in all batches so far."""
+        """The total size in bytes of the MySQL packets that this stream has prepared for the Raft
+        log so far.
+        """
         return self._batches.bytes
 
     @property
     def last_event_time(self) -> int:
-        """The timestamp of the last batched event that has one, in seconds."""
+        """The last non-zero timestamp, in Unix seconds, among the binlog events that this stream
+        has prepared for the Raft log.
+        """
         return self._batches.last_event_time
 
     @property

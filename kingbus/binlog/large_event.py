@@ -1,6 +1,8 @@
-"""An event of 16 MiB or more, whose packets are never joined.
+"""Tracks the reception of a binlog event of 16 MiB or more, which MySQL splits over several
+packets.
 
-Keeps the number of received bytes and the CRC32 so far.
+The packets are never joined in memory. Only the number of received bytes and the running CRC32 are
+kept.
 """
 
 from dataclasses import dataclass

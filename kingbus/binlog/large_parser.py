@@ -38,7 +38,9 @@ class LargeEventParser:
             text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
             code = classify_query(text)
         if IS_PARSED_INDIVIDUALLY[header.type] or code in {EventClass.GTID, EventClass.FILE}:
-            # Of these events, only a PREVIOUS_GTIDS with a million intervals can be this large.
+            # The relay must decode GTID events and a file's header events in one piece, which it
+            # cannot do across packets. In practice only a PREVIOUS_GTIDS event with a million
+            # intervals can be this large.
             raise EventTooLargeError(
                 f"a {event_type_name(header.type)} event of "
                 f"{header.size} bytes is too large for the "

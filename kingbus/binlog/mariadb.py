@@ -81,10 +81,11 @@ def commit_id_of(gtid: bytes) -> bytes:
 
 
 def as_ordinary_gtid_event(gtid: bytes) -> bytes:
-    """Convert any GTID event, given without its checksum, into that of an ordinary transaction.
+    """Rewrite a MariaDB GTID event, given without its checksum, so that it starts an ordinary
+    transaction instead of a DDL statement or an XA transaction.
 
-    The flags after the commit id are cleared, since they would announce a part of a two-phase
-    ALTER.
+    The extra flags after the commit id are dropped too, because they could announce a part of a
+    two-phase ALTER.
     """
     flags = gtid[GTID_FLAGS_OFFSET] & ~(FLAG_STANDALONE | _DDL | _PREPARED_XA | FLAG_COMPLETED_XA)
     commit_id = commit_id_of(gtid) or bytes(6)

@@ -19,9 +19,13 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 from kingbus.binlog.mariadb import FLAG_STANDALONE, GTID_BYTES_MIN, GTID_FLAGS_OFFSET
 
 CAPABILITY_ANNOTATE: Final = 1
-"""The capability level from which a replica knows ANNOTATE_ROWS and ignores it."""
+"""The lowest value of a replica's `@mariadb_slave_capability` at which the replica understands
+ANNOTATE_ROWS events and ignores them.
+"""
 CAPABILITY_TOLERATE_HOLES: Final = 2
-"""The capability level from which events can be left out without a replacement."""
+"""The lowest value of a replica's `@mariadb_slave_capability` at which events that the replica does
+not understand may be omitted, instead of being replaced by dummy events.
+"""
 BINLOG_CHECKPOINT: Final = 3
 """The capability level from which a replica knows BINLOG_CHECKPOINT."""
 GTID: Final = 4
@@ -34,7 +38,9 @@ _FLAG_SUPPRESS_USE: Final = 0x0008
 _QUERY_BYTES_MIN: Final = QUERY_POST_HEADER + 2
 _USER_VAR_BYTES_MIN: Final = HEADER_BYTES + 6
 _PLAIN_GTID_EVENT_BYTES: Final = HEADER_BYTES + 19
-"""The length of a GTID event without a commit id, which BEGIN fits exactly."""
+"""The size of a MariaDB GTID event without a commit id. A BEGIN query event has exactly this size,
+so it can replace the GTID event for old replicas without shifting binlog positions.
+"""
 _STATUS_VAR_TIME_ZONE: Final = 5
 _TIME_ZONE_BYTES_MAX: Final = 2 + 255
 """The largest time zone status variable: its code, a length byte, and the name. It pads a BEGIN,
@@ -72,7 +78,12 @@ def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None
 
 
 def _copy_with_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
-    """Copy an event without its checksum, and give it another type and a replacement's flags."""
+    """Copy a MariaDB event that an old replica does not understand, as the start of a substitute
+    event.
+
+    The copy has no checksum and gets the event type `type_`. The thread-specific header flag is
+    cleared, and the flag that suppresses USE is set.
+    """
     changed = bytearray(event[: len(event) - CRC_BYTES] if crc else event)
     flags = int.from_bytes(changed[_HEADER_FLAGS_OFFSET:HEADER_BYTES], "little")
     flags = flags & ~_FLAG_THREAD_SPECIFIC | _FLAG_SUPPRESS_USE

@@ -26,15 +26,18 @@ class DomainTracker:
         self._ends = last_sequence_by_server(resume.executed)
         highest = Position.of(resume.executed).last
         self._highest = {domain: number for domain, (_, number) in highest.items()}
-        # These are the domains for which the source has accepted the relay's start position, but
-        # has not sent a transaction yet.
+        # In these MariaDB replication domains, the source has accepted the GTID from which the
+        # relay asked to continue, but has not sent a transaction yet.
         self._sought = set() if resume.by_position else set(self._last)
 
     def take(self, runs: Sequence[Run], *, place: str) -> bool:
-        """Record the next transactions, and return whether a sequence number falls within a domain.
+        """Record the GTIDs of the next MariaDB transactions, and return whether any is out of
+        order.
 
-        A number falls if it is not above all earlier numbers of its domain. Raises
-        InconsistentTransactionError, and then changes nothing.
+        A GTID is out of order if its sequence number is not above all earlier numbers in its
+        replication domain. Raises InconsistentTransactionError, without recording anything, if the
+        numbers of a single server do not rise, or if an older cluster member could not serve such a
+        binlog.
         """
         if not runs or not is_mariadb_key(runs[0].uuid):
             return False
@@ -55,8 +58,8 @@ class DomainTracker:
         return falls
 
     def take_steady(self, runs: Sequence[Run]) -> bool:
-        """Record transactions like `take`. Return False and change nothing if a number does not
-        rise.
+        """Record the GTIDs of the next MariaDB transactions, but only if their sequence numbers
+        rise within each replication domain. Otherwise return False and change nothing.
         """
         highest, last = {**self._highest}, {}
         for run in runs:
@@ -90,16 +93,19 @@ class DomainTracker:
             )
 
     def lacks(self, listed: GtidSet, last: Position) -> bool:
-        """Return whether the relay lacks transactions from before a file.
+        """Return whether the relay lacks transactions that a MariaDB source logged before its next
+        binlog file.
 
-        `listed` and `last` are the set and the position in the file's GTID_LIST.
+        `listed` is the GTID set in that file's GTID_LIST event, and `last` is the event's last GTID
+        of each domain.
         """
         passed = domains_past_position(Position(self._last), listed, last)
         for domain, (server, number) in last.last.items():
             if number <= self._ends.get(make_domain_server_key(domain, server), 0):
                 continue
-            # There is no gap if the relay began after this GTID, and the source has yet to reach
-            # the relay's position.
+            # A GTID above all that the relay has normally means that transactions are missing. It
+            # does not while the source has yet to reach the relay's start position in this domain,
+            # because the relay may have begun after that GTID.
             is_higher = domain not in self._sought and number > self._highest.get(domain, 0)
             if domain in passed or is_higher:
                 return True

@@ -19,7 +19,9 @@ from kingbus.errors import KingbusError
 
 MARIADB: Final = "mariadb"
 MYSQL: Final = "mysql"
-"""The two flavors; a log without a flavor is MySQL's."""
+"""The flavor name of a MySQL source, as opposed to `MARIADB`. A relay that has no flavor recorded
+assumes MySQL.
+"""
 
 SEQUENCE_MAX: Final = (1 << 63) - 2
 """The highest sequence number, the same limit as for MySQL. In theory MariaDB's numbers go up to
@@ -71,7 +73,9 @@ def parse_gtid(text: str) -> tuple[int, int, int] | None:
 
 
 class _HasGtidRanges(Protocol):
-    """The part of `gtid.GtidSet` that is used here."""
+    """The methods of `gtid.GtidSet` that this module needs to iterate over a set's GTIDs. A
+    Protocol avoids a circular import.
+    """
 
     def uuids(self) -> Collection[bytes]: ...
     def runs(self) -> Iterable[Run]: ...
@@ -134,7 +138,9 @@ class Position:
         )
 
     def end_of(self, uuid: bytes) -> int:
-        """Return the position's sequence number in this key's domain, or 0 if there is none."""
+        """Return this GTID position's sequence number in the MariaDB domain that `uuid`, a key from
+        `make_domain_server_key`, belongs to. Return 0 for an unknown domain or a MySQL uuid.
+        """
         if not is_mariadb_key(uuid):
             return 0
         return self.last.get(split_domain_server_key(uuid)[0], (0, 0))[1]
@@ -190,18 +196,24 @@ class PositionTracker:
         """The domains in which the reader has not reached the position yet, with their target
         GTIDs.
         """
-        # For each domain and server, this holds the last sequence number before the position.
+        # For each MariaDB domain and server id, this holds the last sequence number that the binlog
+        # has before the target GTID position.
         self._ends: dict[bytes, int] = {}
 
     def end_of(self, key: bytes) -> int:
-        """Return the number up to which this server's next transactions are before the position."""
+        """Return the highest sequence number of the MariaDB domain and server `key` that lies at or
+        before the target GTID position.
+
+        Until the binlog reader has reached the target in that domain, every number counts as
+        earlier, so `SEQUENCE_MAX` is returned.
+        """
         if is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
             return SEQUENCE_MAX
         return self._ends.get(key, 0)
 
     def is_in(self, gtids: _HasGtidRanges) -> bool:
-        """Return whether the reader reaches the position of some domain among these
-        transactions.
+        """Return whether the transactions in `gtids` reach the target GTID of any MariaDB domain in
+        which the binlog reader has not reached its target yet.
         """
         return bool(self.ahead) and any(self._reached(run) is not None for run in gtids.runs())
 
@@ -215,7 +227,9 @@ class PositionTracker:
         )
 
     def read(self, runs: Iterable[Run]) -> None:
-        """Advance the reader over the next transactions, which must be in log order."""
+        """Record that the binlog reader has passed these GTID ranges, and note each MariaDB domain
+        whose target GTID they reach. The ranges must be in binlog order.
+        """
         for run in runs:
             key, _, _, last = run
             if (domain := self._reached(run)) is not None:
@@ -224,10 +238,11 @@ class PositionTracker:
                 self._ends[key] = last
 
     def begin_file(self, before: _HasGtidRanges, position: Position) -> None:
-        """Advance the reader to the start of a file that follows the set `before` and `position`.
+        """Record that the binlog reader has arrived at the start of a file. `before` and `position`
+        are the GTID set and the MariaDB GTID position that precede the file.
 
-        The reader has not seen all of that set if it starts at this file, or if part of the set is
-        an accepted gap.
+        The reader may not have seen all of those transactions: it may have started at this file, or
+        an operator may have accepted that some are missing.
         """
         runs = list(before.runs()) if self.ahead else []
         for run in runs:
@@ -249,10 +264,11 @@ class _GtidSetQueries(Protocol):
 
 
 class MariadbSkipWindow:
-    """The transactions that a MariaDB dump skips: those up to `had`, and those after `until`.
+    """Decides which transactions are not sent to a MariaDB replica: everything up to the replica's
+    GTID position (`had`), and everything after its START SLAVE UNTIL position (`until`).
 
-    A domain that is not in `until` is skipped completely. The answers are valid for transactions
-    that were already passed to `read` of `had` and `until`, and for transactions that contain
+    If `until` is given, a domain that it does not name is skipped completely. The answers are valid
+    only for transactions that were already passed to `read` of both trackers, or that contain
     neither position (see `is_in`).
     """
 

@@ -1,9 +1,9 @@
-"""The order of a MariaDB log, which its GTID set does not always show.
+"""Works out MariaDB GTID positions in a binlog whose sequence numbers are out of order.
 
-A domain's position is its last GTID in the log. Numbers rise for each server of a domain, but
-without `gtid_strict_mode` one server's may follow higher ones of another. The *fallen* part of a
-position has the domains in which the last number is not above all others; it is stored as text
-beside the set. It is empty while numbers rise, and then the set alone gives the position.
+A domain's position is its last GTID in the binlog, which normally has the highest sequence number.
+Without `gtid_strict_mode`, however, `0-2-5` may follow `0-1-9`, and the GTID set alone no longer
+shows the position. The last GTIDs of such domains are therefore stored as text beside the set,
+under the name `fallen`. That text is empty while the numbers rise.
 
 The rules are those of MariaDB's rpl_gtid.cc and sql_repl.cc.
 """
@@ -39,7 +39,11 @@ def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> Position:
 
 
 def _servers_above_position(gtids: GtidSet, position: Position) -> set[bytes]:
-    """Return the keys of other servers whose last numbers are at or above the domain's position."""
+    """Return the (domain, server id) keys in `gtids` whose last sequence number is at or above that
+    of the domain's GTID in `position`, leaving out the position's own server.
+
+    Such servers exist only if MariaDB's sequence numbers are out of order.
+    """
     found = set()
     for key, end in last_sequence_by_server(gtids).items():
         domain, server = split_domain_server_key(key)
@@ -50,7 +54,10 @@ def _servers_above_position(gtids: GtidSet, position: Position) -> set[bytes]:
 
 
 def format_out_of_order_domains(gtids: GtidSet, position: Position) -> str:
-    """Return, as text, the domains of `position` whose last number is not above all others."""
+    """Format the GTIDs of a MariaDB position that are out of order, which means that another server
+    in `gtids` has an equal or higher sequence number in the same domain. Return "" if there are
+    none.
+    """
     domains = {split_domain_server_key(key)[0] for key in _servers_above_position(gtids, position)}
     return str(Position({domain: position.last[domain] for domain in domains}))
 
@@ -63,19 +70,23 @@ def update_out_of_order_domains(gtids: GtidSet, fallen: str, runs: Iterable[Run]
 
 
 def trim_set_to_position(gtids: GtidSet, position: Position) -> GtidSet:
-    """Return the set without the servers that have numbers above the position.
+    """Remove from a MariaDB GTID set the other servers whose sequence numbers reach or exceed
+    `position` in their domain.
 
-    `Position.of` the result is then `position`, which is all that a replica tells its source.
+    The highest GTID of each domain in the result is then `position`, which is all that a replica
+    reports to its source.
     """
     above = _servers_above_position(gtids, position)
     return gtids.only(gtids.uuids() - above) if above else gtids
 
 
 def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
-    """Move a log's MariaDB position back to before the transactions that an operator declared lost.
+    """Move a MariaDB GTID position back to before the transactions that an operator declared lost
+    (`kingbus source give-up`).
 
-    Where sequence numbers went down, the order of the remaining transactions is not known. A source
-    that is asked for too early a position sends a transaction again, which stops the receiver.
+    An affected domain gets the highest remaining GTID of `gtids`. If its sequence numbers were out
+    of order, that GTID may be too early; the source then repeats a transaction, which stops
+    replication.
     """
     if not given_up:
         return position
@@ -106,10 +117,11 @@ def parse_gtid_binlog_state(text: str) -> Position:
 
 
 def domains_past_position(position: Position, gtids: GtidSet, last: Position) -> set[int]:
-    """Return the domains in which a log has transactions after `position`.
+    """Return the MariaDB domains in which a binlog has transactions after the GTID position
+    `position`.
 
-    The log has the set `gtids` and ends at `last`. If there is such a domain, a replica at
-    `position` cannot start with the file that follows.
+    The binlog has the GTID set `gtids` and ends at the position `last`. If the result is not empty,
+    a replica at `position` still needs this binlog and cannot start with the next file.
     """
     ends = last_sequence_by_server(gtids)
     found = set()

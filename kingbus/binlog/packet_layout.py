@@ -1,4 +1,6 @@
-"""Where the header fields of an event lie in its packet, and which events are parsed singly."""
+"""Defines the offsets of a binlog event's header fields within a MySQL packet, and the event types
+that must be parsed one at a time instead of in bulk with numpy.
+"""
 
 from typing import Final
 
@@ -16,8 +18,9 @@ PACKET_LOG_POS_OFFSET: Final = PACKET_EVENT_OFFSET + 13
 PACKET_FLAGS_OFFSET: Final = PACKET_EVENT_OFFSET + 17
 
 IS_PARSED_INDIVIDUALLY: Final = np.zeros(256, dtype=np.bool_)
-"""For each event type, whether it concerns the file or the stream, and is therefore parsed
-singly.
+"""A lookup table by event type: True for the events that describe a binlog file or the connection,
+such as FORMAT_DESCRIPTION and heartbeats. These events are parsed one at a time instead of in bulk
+with numpy.
 """
 IS_PARSED_INDIVIDUALLY[
     [

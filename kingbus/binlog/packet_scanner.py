@@ -57,7 +57,10 @@ class PacketScanner:
         self._head_only = head_only
 
     def step(self, *, idle: bool) -> bool:
-        """Scan the packets of about one batch, and return whether there may be more."""
+        """Parse buffered MySQL packets, up to about the size of one Raft log entry, and return
+        whether another call may make progress. Unless the connection is `idle`, wait until that
+        many bytes are buffered.
+        """
         buffer, builder = self._state.buffer, self._batches.builder
         if not idle and len(buffer) < self._batch_bytes:
             return False
@@ -65,8 +68,8 @@ class PacketScanner:
         offsets, stop = buffer.walk(at, max(at + 1, buffer.base + self._batch_bytes))
         is_full = False
         if len(offsets) and stop - buffer.base > self._entry_bytes_max:
-            # Leave the last packet for the next Raft log entry, because this entry would be too
-            # large.
+            # Leave the last packet for the next Raft log entry, because it would make the current
+            # entry exceed the maximum entry size.
             stop, offsets = int(offsets[-1]), offsets[:-1]
             is_full = True
         if len(offsets):
@@ -88,7 +91,9 @@ class PacketScanner:
         wrong = numbers != (np.arange(len(numbers)) + state.sequence).astype(np.uint8)
         if state.is_numbered and wrong.any():
             at = int(wrong.argmax())
-            if at:  # Process the valid packets before the wrong packet first.
+            # Before raising the error, process the packets that precede the packet with the wrong
+            # sequence number.
+            if at:
                 self._scan_packets(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
                 f"the source sent packet sequence number {numbers[at]} instead of "

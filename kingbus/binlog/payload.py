@@ -107,7 +107,11 @@ class PayloadReader:
         return b""
 
     def _decompress_step(self, step: bytes) -> bytes:
-        """Decompress a step. What follows the last compressed frame is the event's checksum."""
+        """Decompress the next few bytes of a TRANSACTION_PAYLOAD event, and return the output.
+
+        Four or fewer bytes after a zstd frame are held back, because they may be the event's
+        checksum instead of another frame.
+        """
         unpacked = b""
         while step:
             if self._unpack is None:

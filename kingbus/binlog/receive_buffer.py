@@ -28,12 +28,15 @@ once without checking for short packets.
 """
 
 _SMALL_PACKET_AVERAGE_BYTES: Final = 160
-"""Packet boundaries are guessed with numpy up to this average packet size. Guessing takes as long
-as a walk over packets of 210 bytes, and after a wrong guess the walk is needed as well.
+"""Up to this average packet size, MySQL packet boundaries are found with a vectorized numpy search
+instead of a Python loop. The search costs as much as a loop over packets of 210 bytes, and if it
+fails, the loop is needed as well.
 """
 
 _GUESS_BYTES_MIN: Final = 16 << 10
-"""Below this many bytes, walking from packet to packet is faster than guessing the boundaries."""
+"""With fewer buffered bytes than this, a Python loop finds the MySQL packet boundaries faster than
+the vectorized numpy search.
+"""
 
 _EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + 9
 """The offset of the event's size in its packet."""
@@ -44,9 +47,10 @@ _unpack_packet_header: Final = Struct("<I").unpack_from
 
 
 class ReceiveBuffer:
-    """Holds the bytes from `base` to `end`; those before `base` are no longer needed.
+    """Buffers the bytes received from the source until their MySQL packets have been parsed.
 
-    It grows up to `bytes_max` only if a packet needs it.
+    The pending bytes lie between the offsets `base` and `end`. The buffer grows up to `bytes_max`
+    only if a large packet needs the space.
     """
 
     __slots__ = (
@@ -150,7 +154,9 @@ class ReceiveBuffer:
         end.
         """
         low, words = self.bytes8, self.unaligned_int_view("<u4")
-        # Comparing two bytes excludes most offsets; only the others are compared completely.
+        # A packet with an event starts where the packet length matches the size in the event
+        # header. First compare only two bytes of these fields, which cheaply excludes most offsets;
+        # then compare the rest in full.
         more, size = 1 + self._prefix, _EVENT_SIZE_OFFSET + self._prefix
         may_be = low[at:limit] - np.uint8(more) == low[at + size : limit + size]
         may_be &= low[at + 2 : limit + 2] == low[at + size + 2 : limit + size + 2]

@@ -1,10 +1,11 @@
-"""Describes where a receiver session resumes, and checks that the source's file matches there.
+"""Describes where the relay resumes replication after reconnecting to the source, and checks that
+the source's binlog file matches the stored file there.
 
-A file's name and start time do not prove that it is the file that the relay has stored: Galera
-nodes share both. So an event before the stored end is discarded only if the relay provably has it.
+A file's name and creation time do not prove that it is the same file: Galera nodes share both. An
+event that the source sends again is therefore discarded only if the relay provably has that event.
 
-If the source lacks the file, or cannot read it to its end, the next session asks by GTID set. The
-usual checks then decide whether that leaves a gap.
+If the source lacks the file, or cannot read it to its end, the next connection requests events by
+GTID set. The usual checks then decide whether transactions are missing.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -38,18 +39,21 @@ class ResumePoint:
     position: int
     """The position at which the last complete transaction ends in the relay's last binlog file."""
     executed: GtidSet
-    """The GTIDs that the relay has. The stream owns this set, and adds the transactions that it
-    returns.
+    """The GTIDs that the relay has already stored. The stream parser takes ownership of this set,
+    and adds each transaction that it receives from the source.
     """
     file_created: int
     """The timestamp of the last file's FORMAT_DESCRIPTION; 0 if there is no file."""
     file_start: FileStart | None
     last_transaction: LastTransaction | None
-    """The last stored transaction, which is received again and compared if the dump starts at or
-    before it.
+    """The last transaction that the relay has stored. If replication resumes at or before its
+    start, the source sends the transaction again, and comparing the two copies verifies the
+    source's binlog.
     """
     dump_position: int
-    """The position at which the dump starts, at most `position`."""
+    """The binlog position from which the source is asked to send events. It may lie before
+    `position`, the end of the stored events, so that the last transaction can be compared.
+    """
     gtid_mode: bool = True
     """Whether every transaction must have a GTID."""
     held_files: Mapping[str, int] = field(default_factory=dict)
@@ -99,9 +103,11 @@ class StoredPartChecker:
         self._has_gtid = False
 
     def differs(self, text: str) -> SourceError:
-        """Build the error for a source file that differs from the stored file of that name.
+        """Build the error for a source binlog file whose content differs from the relay's stored
+        file of the same name.
 
-        The error is fatal for a dump by position. With GTIDs the receiver continues in a new epoch.
+        When replicating by file and position, the error is fatal. When replicating by GTID, the
+        relay stores the source's file as the start of a new series of files (an epoch).
         """
         return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
 
@@ -117,8 +123,8 @@ class StoredPartChecker:
             )
 
     def check_skip_target(self, position: int) -> None:
-        """Raise SourceError if the source skips to a position where the stored file cannot
-        continue.
+        """Raise SourceError if the source skips ahead to a binlog position beyond the end of the
+        relay's copy of the file, although the relay cannot have any later transaction of that file.
         """
         resume = self._resume
         if position > resume.position and not resume.may_repeat:
@@ -130,9 +136,11 @@ class StoredPartChecker:
     def check_events_are_stored(
         self, types: EventCodeArray, starts: IndexArray, ends: IndexArray, gtids: Sequence[Run] = ()
     ) -> None:
-        """Raise SourceError unless the relay has these events, which begin before the stored end.
+        """After a reconnect, check the events that the source sends from the part of a binlog file
+        that the relay has already stored.
 
-        `gtids` are the GTIDs of the GTID events among them.
+        Raises SourceError unless the relay provably has these events. `gtids` are the GTIDs of the
+        GTID events among them.
         """
         resume, classes = self._resume, CLASS_OF_TYPE[types]
         if ends[-1] > resume.position:
@@ -146,8 +154,8 @@ class StoredPartChecker:
         if resume.by_position:
             unproven &= ~is_incident
             if self._last is not None:
-                # Events up to the end of the last stored transaction are checked by `compare`
-                # instead.
+                # Events up to the end of the relay's last stored transaction need no proof here,
+                # because `compare` verifies that transaction by its checksums.
                 unproven &= ends > self._last.end_position
         else:
             self._check_gtids_are_stored(gtids)
@@ -172,7 +180,11 @@ class StoredPartChecker:
                 )
 
     def check_first_new_event(self, type_: int) -> None:
-        """Raise SourceError if the event at the stored end continues a discarded transaction."""
+        """Check the first event after the part of a binlog file that the relay has already stored.
+
+        Raises SourceError if the event continues a transaction that was discarded as already
+        stored, because the source's file then differs from the relay's copy.
+        """
         resume = self._resume
         if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
             raise self.differs(
@@ -181,10 +193,11 @@ class StoredPartChecker:
             )
 
     def compare(self, starts: IndexArray, ends: IndexArray, crc_of: Callable[[int], int]) -> None:
-        """Compare the last stored transaction with the source's, by positions and two event CRCs.
+        """After a reconnect, verify that the source still has the relay's last stored transaction,
+        by comparing the positions and CRCs of its first and last events.
 
-        `starts` and `ends` describe events before the stored end. Raises SourceLostTailError if the
-        transaction is different or missing.
+        `starts` and `ends` are the binlog positions of the events that the source sent again.
+        Raises SourceLostTailError if the transaction is different or missing.
         """
         last = self._last
         if last is None:

@@ -1,7 +1,9 @@
-"""Parses runs of ordinary events with numpy: the path of nearly all bytes under load.
+"""Parses many consecutive binlog events at once with numpy. Under load, nearly all events from the
+source are parsed here.
 
-Checks positions and checksums, skips what the relay has already, and finds where transactions begin
-and end. The number of Python calls does not depend on the number of events.
+The parser checks positions and checksums, discards events that the relay has already stored, and
+finds the transaction boundaries. The number of Python calls does not depend on the number of
+events.
 """
 
 from typing import Final
@@ -48,7 +50,9 @@ class RunParser:
         self._files = files
 
     def parse(self, offsets: IndexArray, stops: IndexArray) -> None:
-        """Parse ordinary events, which take one packet each and are stored as they are."""
+        """Parse consecutive binlog events that each fill one packet and are stored unchanged.
+        `offsets` and `stops` are the packets' start and end offsets in the receive buffer.
+        """
         if not self._state.file or self._state.expects_description:
             raise MalformedStreamError(
                 "the source sent an event before the FORMAT_DESCRIPTION of its file"
@@ -76,7 +80,9 @@ class RunParser:
             wrong = self._find_wrong_checksum(offsets, stops, ends)
         if wrong is not None:
             at, error = wrong
-            if at:  # Process the valid events before the wrong event first.
+            # Store the events that precede the event with the wrong position or checksum. The next
+            # call raises the error.
+            if at:
                 return self._parse_contiguous(offsets[:at], stops[:at])
             raise error
         taken = len(offsets)
@@ -204,7 +210,9 @@ class RunParser:
     def _add_events_to_batch(
         self, offsets: IndexArray, stops: IndexArray, ends: IndexArray
     ) -> None:
-        """Add a run of events to the batch."""
+        """Add checked binlog events to the batch that becomes the next Raft log entry, and record
+        their GTIDs and transaction boundaries. `ends` has each event's end position in the file.
+        """
         state = self._state
         buffer = state.buffer
         types = buffer.bytes8[offsets + PACKET_TYPE_OFFSET]

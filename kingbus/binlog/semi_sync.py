@@ -31,16 +31,17 @@ large.
 """
 
 PASSED_ON_FROM: Final = 256 << 10
-"""A packet of this length is passed on before it is complete. Otherwise 16 MiB would have to be
-copied at once."""
+"""A MySQL packet of at least this size is forwarded to the binlog parser as its bytes arrive.
+Waiting for the complete packet would mean copying up to 16 MiB at once.
+"""
 
 _MAGIC_BYTE_OFFSET: Final = PACKET_HEADER_BYTES + 1  # The semi-sync magic byte follows the OK byte.
 _NEEDS_ACK_OFFSET: Final = _MAGIC_BYTE_OFFSET + 1
 # This is the offset of the size field in the event's own header.
 _EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + SEMI_SYNC_HEADER_BYTES + 9
 _LARGE_AVERAGE_BYTES: Final = 16 << 10
-"""From this average packet size on, the bytes between two semi-sync headers are passed on piece by
-piece. For smaller packets a single copy of everything is faster.
+"""From this average packet size on, semi-sync headers are removed by copying the bytes between them
+slice by slice. For smaller packets, a single numpy copy with a mask is faster.
 """
 _PACKET_BYTES_MIN: Final = _EVENT_SIZE_OFFSET + 4 - PACKET_HEADER_BYTES
 """The shortest packet that contains an event's size; no event is shorter."""
@@ -58,7 +59,9 @@ def build_ack_packet(file_name: str, position: int) -> bytes:
 
 
 class PlainStream(Protocol):
-    """Receives the packets without headers; see `ingest.IngestStream`."""
+    """The consumer of the source's packets after their semi-sync headers have been removed.
+    `ingest.IngestStream` implements this interface.
+    """
 
     def free(self) -> memoryview: ...
     def wrote(self, count: int) -> None: ...
@@ -67,14 +70,19 @@ class PlainStream(Protocol):
 
 
 class SemiSyncStream:
-    """A stream with semi-sync headers. Read the socket into `free`, then call `wrote`.
+    """Removes the two-byte semi-sync header from each event that the source sends, and forwards the
+    packets to the binlog parser.
 
-    If the first packet has no header, the source does not use semi-sync. Then everything is passed
-    on unchanged.
+    The caller reads the socket into the memory from `free`, and then calls `wrote`. If the first
+    packet has no semi-sync header, the source does not use semi-sync, and all bytes are forwarded
+    unchanged.
     """
 
     def __init__(self, plain: PlainStream, *, packet_length_max: int = PACKET_LENGTH_MAX) -> None:
-        """Create a converter that feeds `plain`. Only tests lower `packet_length_max`."""
+        """Set up the removal of semi-sync headers. `plain` is the parser that receives the
+        resulting packets. Only tests lower `packet_length_max`, to get multi-packet events below 16
+        MiB.
+        """
         self.is_active: bool | None = None
         """Whether the source sends headers; None before its first packet."""
         self.is_asked = False
@@ -82,7 +90,9 @@ class SemiSyncStream:
         this.
         """
         self.asked = 0
-        """How many acknowledgements were requested."""
+        """The number of semi-sync acknowledgements that the source has requested on this
+        connection.
+        """
         self.next_number = 1
         """The expected number of the source's next packet."""
         self._plain = plain
@@ -98,8 +108,6 @@ class SemiSyncStream:
         self._left = 0
         # This is true if the large packet being passed on is the last packet of its event.
         self._is_last = False
-
-    # -- bytes in ---------------------------------------------------------------------------
 
     def free(self) -> memoryview:
         """Return free memory to read the socket into. Call `wrote` afterwards."""
@@ -143,8 +151,6 @@ class SemiSyncStream:
         self._plain.receive(buffer.view[buffer.base : buffer.end])
         buffer.base = buffer.end
 
-    # -- the steady path --------------------------------------------------------------------
-
     def is_between_events(self) -> bool:
         """Return whether all received bytes have been passed on, and end with a whole event."""
         buffer = self._buffer
@@ -157,8 +163,6 @@ class SemiSyncStream:
         self.next_number = next_number
         self._sent = (self._sent + packets) & 0xFF
         self.asked += asked
-
-    # -- packets ----------------------------------------------------------------------------
 
     def _strip_semi_sync_headers(self) -> None:
         """Convert all complete packets, and the part of a large packet that has arrived."""
@@ -186,7 +190,9 @@ class SemiSyncStream:
             self._run(offsets[first:], stop)
 
     def _run(self, offsets: IndexArray, stop: int) -> None:
-        """Convert packets with one event each, the last of which ends at `stop`."""
+        """Remove the semi-sync headers from packets that each hold one whole event, and forward the
+        packets. `offsets` are their starts in the buffer, and `stop` is the end of the last packet.
+        """
         if not len(offsets):
             return
         bytes8 = self._buffer.bytes8
@@ -233,7 +239,9 @@ class SemiSyncStream:
         return numbers & 0xFF
 
     def _write_headers(self, offsets: IndexArray, lengths: IndexArray) -> None:
-        """Write the packets' new lengths and consecutive numbers."""
+        """Rewrite the MySQL packet headers at `offsets` in place, with the lengths that remain
+        without semi-sync headers, and with consecutive sequence numbers.
+        """
         bytes8 = self._buffer.bytes8
         for place in range(3):
             bytes8[offsets + place] = (lengths >> (8 * place)).astype(np.uint8)
@@ -253,8 +261,6 @@ class SemiSyncStream:
     def _record_ack_requests(self, count: int) -> None:
         self.is_asked = True
         self.asked += count
-
-    # -- large events -----------------------------------------------------------------------
 
     def _convert_large_event(self, offsets: IndexArray, lengths: IndexArray, at: int) -> int:
         """Convert the complete packets of a large event from index `at` on; return the next
@@ -283,8 +289,8 @@ class SemiSyncStream:
             self._continue_packet()
 
     def _continue_packet(self) -> bool:
-        """Pass on the bytes of the current packet that have arrived, and return whether it is
-        complete.
+        """Forward the newly received bytes of a large MySQL packet to the binlog parser, and return
+        whether the packet is now complete.
         """
         buffer = self._buffer
         stop = min(buffer.base + self._left, buffer.end)
@@ -355,8 +361,10 @@ class _LargeEventSplitter:
         self._was_full = False
 
     def split(self, part: memoryview, *, is_last: bool) -> Iterator[int | memoryview | bytes]:
-        """Yield the packets for the next part: an int starts a packet of that length, bytes fill
-        it.
+        """Split the next bytes of a large binlog event into MySQL packets.
+
+        Yield an int to announce a new packet of that length, and bytes for the packet's content.
+        Raises MalformedStreamError if the event's length differs from the size in its header.
         """
         if len(part) > self._event_left or (is_last and len(part) != self._event_left):
             raise MalformedStreamError(

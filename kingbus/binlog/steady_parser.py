@@ -1,12 +1,13 @@
-"""The steady path from a source's bytes to a batch: one pass over a few small transactions.
+"""Parses a few small transactions from the source in a single Python loop, as a low-latency
+alternative to the general numpy parser.
 
-Removes semi-sync headers, checks packet numbers, positions, checksums and GTIDs, and finds where
-transactions end. The general path does that with some hundred numpy calls, which pay off only for
-many events. Anything unusual is left to it: this parser never decides differently, and raises no
-errors.
+This fast path removes semi-sync headers, checks packet numbers, positions, checksums and GTIDs, and
+finds where transactions end. The general parser needs some hundred numpy calls for that, which pay
+off only for many events. Anything unusual is left to the general parser, so the fast path never
+gives a different result and raises no errors.
 
-It is one long function on purpose. Every commit waits for it, and a call for each event and check
-would double its time.
+The loop is one long function on purpose. Every semi-sync commit waits for it, and a call for each
+event and check would double its time.
 """
 
 from dataclasses import dataclass
@@ -41,9 +42,10 @@ from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import EventBatch
 
 FAST_PATH_BYTES_MAX: Final = 48 << 10
-"""The most bytes that the steady path parses at once. An event takes 1.5 us here; numpy takes 500
-us plus 0.7 us for each. So numpy wins from about 600 events on, which have 40 KiB or more. With its
-metadata the entry stays below the node's 64 KiB.
+"""The maximum input size for the pure-Python parser of small transactions. That parser takes 1.5 us
+per event, while the numpy parser takes 500 us plus 0.7 us per event. numpy is therefore faster from
+about 600 events on, which have 40 KiB or more. The limit also keeps the resulting Raft log entry,
+with its metadata, below the 64 KiB that a node's fast path accepts.
 """
 
 _unpack_event_headers: Final = Struct("<IBIB4xIIH").unpack_from
@@ -79,11 +81,13 @@ _SINGLE_STATEMENT_FLAGS: Final = mariadb.FLAG_STANDALONE | mariadb.FLAG_COMPLETE
 
 @dataclass(slots=True, kw_only=True)
 class SteadyBatch(IngestedBatch):
-    """A batch made of the whole transactions at the start of some received bytes."""
+    """The result of the fast parser for small transactions: the complete transactions at the start
+    of the received bytes, ready to become one Raft log entry.
+    """
 
     used: int
-    """How many of the received bytes the batch takes. The remaining bytes begin the next
-    transaction.
+    """The number of input bytes that the parser consumed for these complete transactions. The
+    remaining bytes begin the next transaction, and must be passed in again.
     """
     is_awaited: bool
     """Whether the source has asked for an acknowledgement."""
@@ -92,13 +96,15 @@ class SteadyBatch(IngestedBatch):
 INCOMPLETE_TRANSACTION: Final = SteadyBatch(
     meta=EventBatch(), packets=b"", events=0, used=0, is_awaited=False
 )
-"""The result that means that nothing is unusual so far, but the first transaction has not arrived
-completely.
+"""The result of the fast parser if the received bytes are valid so far, but do not yet contain one
+complete transaction. The caller should read more bytes and try again.
 """
 
 
 class SteadyParser:
-    """Parses a few small transactions in one pass, for a receiver that is caught up."""
+    """Parses a few small transactions in one Python loop, for low latency while the relay is caught
+    up with the source. Unusual input is left to the general numpy parser.
+    """
 
     def __init__(self, state: StreamState, batches: BatchCutter, *, batch_bytes: int) -> None:
         self._state = state
@@ -126,7 +132,13 @@ class SteadyParser:
     def parse_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """Parse whole transactions from `data`, as described at `IngestStream.take_steady`."""
+        """Parse the complete transactions at the start of `data`, and return them as one batch for
+        the Raft log.
+
+        Return `INCOMPLETE_TRANSACTION` if no transaction is complete yet. Return None, and change
+        nothing, if the general parser must handle the data. `IngestStream.take_steady` describes
+        the arguments.
+        """
         state, stop = self._state, len(data)
         marked = semi_sync if semi_sync is not None and semi_sync.is_active else None
         if (

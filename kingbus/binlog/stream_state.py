@@ -1,6 +1,7 @@
-"""What the parts of `ingest` share: the received bytes, and how far they have been parsed.
+"""Holds the state that the parsers of a source's binlog stream share: the received bytes, the
+current file and position, and the open transaction.
 
-The fields are plain attributes, because a method call per access would slow down every batch.
+The fields are plain attributes, because a method call per access would slow down the parsing.
 """
 
 from kingbus.binlog.checksum import CRC_BYTES, has_valid_crc
@@ -49,8 +50,8 @@ class StreamState:
         self.file = ""
         self.is_mariadb = False
         self.is_held_file = False
-        """Whether the current file is the one in which the relay's log ended when the session
-        began.
+        """Whether the source is sending the binlog file that was the relay's newest file when this
+        connection began, and that the relay has therefore partly stored.
         """
         self.expects_description = False
         self.expects_previous_gtids = False

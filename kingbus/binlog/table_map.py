@@ -16,7 +16,9 @@ ROW_EVENT_BODY_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
 """Where a TABLE_MAP or row event continues after the table's number and the flags."""
 
 UNPACKED_BYTES_MAX: Final = 32 << 20
-"""The most bytes of one event that a search decompresses."""
+"""The maximum decompressed size of one compressed MariaDB event that a search, such as `kingbus
+binlog find`, examines.
+"""
 
 TRUNCATED_EVENT_MESSAGE: Final = "the event is shorter than its content"
 

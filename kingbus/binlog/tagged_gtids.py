@@ -31,7 +31,9 @@ _VARINT_BIT_MASKS: Final = np.array(
     [(1 << (8 * min(more + 1, 8))) - 1 for more in _VARINT_EXTRA_BYTES.tolist()], dtype=np.uint64
 )
 _BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
-"""The mask for the first n bytes of a word."""
+"""A lookup table whose element n is the bit mask that keeps the first n bytes of a little-endian
+64-bit word.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +48,9 @@ class TaggedGtids:
 
 
 class _FieldReader:
-    """Reads the same field of all events, each at its own offset."""
+    """Decodes many tagged GTID events in parallel with numpy. Each call reads the next field of
+    every event; `at` holds each event's current buffer offset.
+    """
 
     def __init__(self, buffer: ReceiveBuffer, at: IndexArray) -> None:
         self.at = at

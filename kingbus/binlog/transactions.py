@@ -1,6 +1,8 @@
-"""Keeps track of a stream's transactions: the open one, the last one, and the executed GTID set.
+"""Tracks the transactions in a source's binlog stream: the unfinished transaction, the last
+complete transaction, and the executed GTID set.
 
-Chooses how to find boundaries (`boundary`), and keeps the state between runs of events and batches.
+This module chooses which algorithm of `boundary` finds the transaction boundaries, and carries the
+state from one group of received events to the next.
 """
 
 from collections.abc import Callable
@@ -59,7 +61,9 @@ class TransactionTracker:
         # This is the GTID of the open transaction, if that began in an earlier batch of events.
         self._open_run: Run | None = None
         self.has_lengths: bool | None = None
-        """Whether the file's GTID events contain lengths; None before the first one."""
+        """Whether the GTID events of the current binlog file contain transaction lengths, as from
+        MySQL 8.0.2 on. None until the file's first GTID event has been read.
+        """
 
     @property
     def open_position(self) -> int:
@@ -131,7 +135,9 @@ class TransactionTracker:
         position: int,
         crc_of: Callable[[int], int],
     ) -> None:
-        """Record the transactions of a run of events in which each event is one packet."""
+        """Record in `builder` the transactions that start or end among newly parsed binlog events,
+        and remember the transaction that remains open. Each event must fill exactly one packet.
+        """
         start, final = self._open_start, -1
         if split.carried_stop >= 0:
             builder.close_open_transaction()
@@ -186,11 +192,11 @@ class TransactionTracker:
         self.open = split.open
 
     def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> bool:
-        """Add the transactions that end in a batch to the executed set.
+        """Add the transactions that end in a batch of binlog events to the executed GTID set.
 
-        Return whether a MariaDB sequence number falls among them. `goes_on` says that the batch
-        ends inside a transaction. Raises InconsistentTransactionError, also if a transaction is
-        repeated.
+        Return whether a MariaDB sequence number among them is out of order in its domain. `goes_on`
+        says that the batch ends inside a transaction. Raises InconsistentTransactionError, for
+        example if a GTID is repeated.
         """
         ended = builder.completed_gtid_ranges()
         if builder.closes_transaction and self._open_run is not None:
@@ -237,7 +243,7 @@ class TransactionTracker:
 
 
 def _has_duplicate_gtids(runs: list[Run]) -> bool:
-    """Return whether any GTID is in two of the runs."""
+    """Return whether any two of these GTID ranges overlap. Anonymous transactions are ignored."""
     ordered = sorted([(run.uuid, run.tag, run.first, run.last) for run in runs if run.uuid])
     return any(one[:2] == two[:2] and one[3] >= two[2] for one, two in pairwise(ordered))
 

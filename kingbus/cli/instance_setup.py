@@ -132,8 +132,8 @@ def seed(
     )
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
-        # Create the Rejoin before copying, because its constructor refuses a relay that no replica
-        # could attach to.
+        # Create the procedure that attaches the new replica before the slow copy, because its
+        # constructor fails if no replica could attach to the relay.
         work = Rejoin(member, replace(adding, is_seeded=True), _print_and_flush)
         copy = Seed(
             member,

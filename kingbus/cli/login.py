@@ -130,10 +130,12 @@ def _former_ca_certificates(reply: AuthorityData) -> list[str]:
 
 
 def _trust_cluster_ca(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
-    """Replace the trusted CA by the cluster's current CA if it is a generation of that CA;
-    otherwise add the cluster's CA.
+    """During `kingbus login`, update the trusted CA certificates with the cluster's own CA, which
+    the node sent in `reply`.
 
-    Settings that name no CA are returned unchanged.
+    If the trusted certificates already include the cluster's current CA or a former one, trust only
+    the current CA from now on. Otherwise add the cluster's CA to them. TLS settings that name no CA
+    are returned unchanged.
     """
     known = {fingerprint for fingerprint, _ in _parse_ec_certificates(tls.authorities)}
     own = {

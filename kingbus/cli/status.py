@@ -161,7 +161,9 @@ def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bo
 
 
 def fetch_report(admin: str, token_file: "Path | None") -> Report:
-    """Ask one node for everything that `status` and `doctor` need."""
+    """Fetch the state of the cluster, its sources, its replicas and its archive from one node's
+    admin API, for `kingbus status` and `kingbus doctor`.
+    """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.admin.status.admin_ports import probe_down_members
 
@@ -183,8 +185,8 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             report["cluster_status"] = api.get_cluster_status()
         report["cluster"] = refresh_member_states(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
-        # Skip the named channels if the default channel's status is unknown, which happens without
-        # a leader.
+        # If the default replication channel's source status is unknown, as when the cluster has no
+        # leader, do not ask for the other channels, whose requests would fail in the same way.
         for name in named if report["source"]["status"] else ():
             try:
                 report["named_sources"][name] = api.get_binlog_syncer_status(channel=name)

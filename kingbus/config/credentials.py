@@ -356,9 +356,9 @@ def _certificate_problem(key: str, error: CertificateError) -> ConfigProblem:
 
 
 def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[ConfigProblem]:
-    """Yield a problem for each certificate that is not valid now.
+    """Yield a configuration problem for each TLS certificate that has expired or is not valid yet.
 
-    A node starts despite these problems, because it has other work.
+    A node starts despite these problems, because its other connections may still work.
     """
     kept: tuple[ReloadedFiles[CertificatePair] | ReloadedFiles[Authorities] | None, ...] = (
         credentials.server_pair,

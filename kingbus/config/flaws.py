@@ -1,6 +1,7 @@
-"""Recognises what templates, web pages and word processors leave in a configuration.
+"""Detects copy-and-paste mistakes in a configuration file, such as unexpanded template variables,
+typographic quotes and non-breaking spaces.
 
-Each function returns the reason for a message, or "" if it finds nothing.
+Each function returns an error message, or "" if the text has no such mistake.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Loads a configuration, and reports every problem at once.
+"""Loads a node's YAML configuration, and reports all of its mistakes at once.
 
-Conditions between several keys are checked among the valid ones, so that one mistake does not hide
-another.
+Rules that involve several keys are still checked for the keys that are valid, so that one mistake
+does not hide another.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -34,9 +34,11 @@ Check = Callable[[Config], Iterable[ConfigProblem]]
 
 
 def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | None = None) -> Config:
-    """Validate the keys and values of one node; with `joins`, peer-url may be a wildcard.
+    """Validate a node's configuration keys and values, and return them as a `Config`.
 
-    Raises ConfigError with every problem, including those that `check` finds.
+    Set `joins` for a node that is joining a cluster, whose peer-url may be a wildcard address.
+    Raises ConfigError with every problem, including the problems that the extra `check` function
+    finds.
     """
     context = {"joins": joins}
     found: list[ConfigProblem] = []
@@ -67,7 +69,9 @@ def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | Non
 
 
 def parse_text(text: str, *, joins: bool = False, check: Check | None = None) -> Config:
-    """Validate a YAML document, as `parse`. Raises ConfigError with every problem."""
+    """Parse a node's configuration from YAML text, and validate it with `parse`. Raises ConfigError
+    with every problem found.
+    """
     data = parse_yaml(text)
     if data is None:
         data = {}
@@ -84,9 +88,9 @@ def parse_text(text: str, *, joins: bool = False, check: Check | None = None) ->
 
 
 def load(path: Path, *, joins: bool = False, check: Check | None = None) -> Config:
-    """Read and validate a file, as `parse`.
+    """Read a node's YAML configuration file, and validate it with `parse`.
 
-    Raises ConfigError with every problem, also for an unreadable file.
+    Raises ConfigError with every problem found, or if the file cannot be read.
     """
     try:
         text = read_text(path, FILE_BYTES_MAX)

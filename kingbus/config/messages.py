@@ -1,4 +1,6 @@
-"""Turns validation errors into problems that show no secret."""
+"""Converts pydantic's validation errors into configuration error messages, without ever showing a
+password or token from the file.
+"""
 
 import difflib
 import re
@@ -34,8 +36,10 @@ def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
 
 
 def key_without_value(key: str) -> str:
-    """Return a key for a message, cutting off a value that a missing space or colon joined to
-    it.
+    """Return a configuration key in a form that is safe to show in an error message.
+
+    After a typo such as `password:secret` (no space), YAML reads the value as part of the key. That
+    value is replaced by "...".
     """
     name = _KEY_NAME_PATTERN.match(key)
     assert name is not None
@@ -59,8 +63,8 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
         hint = f"; check its indentation, as there is {moved[0]}"
     elif close := difflib.get_close_matches(word, known, n=1, cutoff=0.75):
         hint = f"; did you mean {close[0]}?"
-    # Do not show a key without a value, because it may be the rest of a password that has a comma
-    # and stands in `{...}`.
+    # Do not print the name of an unknown key that has no value. YAML splits `{password: ab,cd}` at
+    # the comma, so the "key" may be the second half of a password.
     elif not has_value:
         message = "has an unknown key without a value; quote a value that has a comma"
         return ConfigProblem(key=".".join(section), message=message)
@@ -72,7 +76,9 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
 
 
 def _value_to_show(key: str, value: object) -> object:
-    """Return the value to show in a problem, or None if it is no scalar or may be a secret."""
+    """Return an invalid configuration value for display in the error message, shortened if it is
+    long. Return None for lists, sections and values that may be secrets.
+    """
     if _SECRET_KEY_PATTERN.search(key) or not isinstance(value, (str, int, float)):
         return None
     if isinstance(value, str) and may_hold_password(value):

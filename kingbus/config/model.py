@@ -58,8 +58,8 @@ from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.texts import UUID, regex_validator
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
-# This is the smallest log segment file. Below it, nearly every entry would need a segment of its
-# own.
+# This is the smallest allowed `segment-size`, the size of one file of the Raft log. With smaller
+# files, nearly every log entry would need a file of its own.
 SEGMENT_BYTES_MIN = 1 << 20
 # Log segment files are limited to this size, because a purge frees only whole segments.
 SEGMENT_BYTES_MAX = 4 << 30
@@ -88,10 +88,10 @@ class _Model(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _without_empty(cls, data: object) -> object:
-        """Drop keys without a value, so that their defaults apply.
+        """Remove configuration keys that have no value, so that their defaults apply.
 
-        Booleans, choices and optional paths are not dropped, because their default may be the
-        unprotected setting.
+        Empty booleans, choices and optional paths are kept and validated, because falling back to
+        their default could silently turn off TLS or authentication.
         """
         if not isinstance(data, dict):
             return data
@@ -106,9 +106,10 @@ class _Model(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _by_type(cls, value: object, info: ValidationInfo) -> object:
-        """Parse booleans and choices, which the file has as text, and refuse values with flaws.
+        """Convert the YAML text of boolean and choice fields to their types, and refuse any value
+        with a copy-and-paste mistake such as typographic quotes.
 
-        Fields of other types name their own parser.
+        Fields of other types have their own parsers.
         """
         for each in value if isinstance(value, list) else [value]:
             if isinstance(each, str) and (flaw := find_typo_in_value(each)):
@@ -122,7 +123,9 @@ class _Model(BaseModel):
 
 
 class TlsOptions(_Model):
-    """TLS to the source. The files are PEM."""
+    """The TLS settings for the connection to the source MySQL server. `ca`, `cert` and `key` are
+    paths of PEM files.
+    """
 
     mode: Literal["disabled", "preferred", "required", "verify-ca", "verify-identity"] = "preferred"
     ca: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
@@ -144,7 +147,11 @@ class PeerTlsOptions(_Model):
 
 
 class ServerTls(_Model):
-    """TLS for replicas. The files are PEM; without them the cluster issues the certificate."""
+    """The configuration section `tls.server`: TLS on the port to which replicas connect.
+
+    `cert`, `key` and `ca` are PEM files. If no certificate is configured, the cluster issues its
+    own.
+    """
 
     mode: Literal["disabled", "preferred", "required"] = "preferred"
     cert: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
@@ -164,7 +171,11 @@ class ServerTls(_Model):
 
 
 class AdminTls(_Model):
-    """TLS for admin API and metrics. The files are PEM; without them the cluster issues one."""
+    """The configuration section `tls.admin`: TLS for the admin API and the metrics endpoint.
+
+    `cert`, `key` and `client-ca` are PEM files. If no certificate is configured, the cluster issues
+    its own.
+    """
 
     cert: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     key: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
@@ -173,7 +184,11 @@ class AdminTls(_Model):
 
 
 class SourceSection(_Model):
-    """The source's settings. They are stored in the log at the cluster's first start."""
+    """The configuration section `source`: how to connect to the MySQL server whose binary log is
+    relayed.
+
+    These settings are copied into the replicated Raft log when the cluster first starts.
+    """
 
     addr: Annotated[Address | None, BeforeValidator(read_source_address)] = None
     addrs: Annotated[tuple[Address, ...], BeforeValidator(read_addresses)] = ()
@@ -197,7 +212,11 @@ class SourceSection(_Model):
 
 
 class ServerSection(_Model):
-    """The listener for replicas; address, user and password are stored at the first start."""
+    """The configuration section `server`: the MySQL port on which this node serves replicas.
+
+    The address, user and password are copied into the replicated Raft log when the node first
+    starts.
+    """
 
     addr: Annotated[Address | None, BeforeValidator(read_listener_address)] = None
     user: Text = ""
@@ -205,13 +224,19 @@ class ServerSection(_Model):
     advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
     wait_for_catch_up: Duration = 30.0
     version: Annotated[str, BeforeValidator(read_text), Field(max_length=60)] = ""
-    # This key is accepted but has no effect any more.
+    # `server.workers` is obsolete and has no effect. The key is still accepted, so that old
+    # configuration files load.
     workers: Annotated[Integer, Field(ge=0, le=64)] = 0
     semi_sync: bool = True
 
 
 class ChannelServerSection(_Model):
-    """A named channel's listener on this node. The settings are used until the log has them."""
+    """The `server` section of a named replication channel: the port on which this node serves that
+    channel's replicas.
+
+    These are initial values. Once the replicated Raft log has the port's settings, the log has
+    precedence.
+    """
 
     addr: Annotated[Address, BeforeValidator(read_listener_address)]
     user: Text
@@ -220,7 +245,9 @@ class ChannelServerSection(_Model):
 
 
 class ChannelSection(_Model):
-    """A named channel, with its own source, files and listeners."""
+    """One item of the configuration list `channels`: an additional replication channel, with its
+    own source server, binlog files and port for replicas.
+    """
 
     name: Annotated[str, BeforeValidator(read_channel_name)]
     source: SourceSection | None = None
@@ -228,8 +255,8 @@ class ChannelSection(_Model):
 
 
 class RetainSection(_Model):
-    """The section `retain`: how long binlog files are kept while `reserve-data-size` is not used
-    up. The leader's setting applies.
+    """The configuration section `retain`: how long binlog files are kept, as long as they fit into
+    `reserve-data-size`. The whole cluster follows the current leader's settings.
     """
 
     keep_for: Annotated[float | None, BeforeValidator(read_optional_duration)] = Field(
@@ -254,12 +281,16 @@ class AuthSection(_Model):
 
     @property
     def is_open(self) -> bool:
-        """Whether requests need neither token nor account."""
+        """Whether this configuration lets anybody use the admin API, because it sets neither
+        `auth.token-file` nor `auth.accounts`.
+        """
         return self.token_file is None and not self.accounts
 
 
 class AtRestSection(_Model):
-    """How this node stores the log on its disk; other nodes may do it differently."""
+    """The configuration section `at-rest`: whether this node compresses and encrypts the Raft log
+    on its disk. Each node may choose differently.
+    """
 
     compress: Literal["none", "zstd"] = "none"
     level: Annotated[Integer, Field(ge=1, le=ZSTD_LEVEL_MAX)] | None = None
@@ -272,14 +303,18 @@ class AtRestSection(_Model):
 
 
 class ArchiveEncryption(_Model):
-    """The keys of an encrypted archive."""
+    """The configuration section `archive.encrypt`, which names the key file for encrypting archived
+    binlog files.
+    """
 
     key_file: Annotated[Path, BeforeValidator(read_path)]
     read_clear: bool | None = None
 
 
 class ArchiveSection(_Model):
-    """The archive, to which closed binlog files are copied, and which serves them after a purge."""
+    """The configuration section `archive`: the directory or S3 bucket to which completed binlog
+    files are copied. Nodes serve files from the archive after purging them locally.
+    """
 
     to: Annotated[str, BeforeValidator(read_archive_target)]
     endpoint: Annotated[str, BeforeValidator(read_endpoint)] = ""
@@ -305,7 +340,9 @@ class ArchiveSection(_Model):
 
     @property
     def bucket(self) -> str:
-        """Bucket of an S3-compatible store; empty for a directory."""
+        """The name of the S3 bucket in `archive.to`, or an empty string if the archive is a
+        directory.
+        """
         return self.to.removeprefix("s3://").partition("/")[0] if self.is_s3 else ""
 
     @property
@@ -318,7 +355,9 @@ class ArchiveSection(_Model):
 
 
 class EventsSection(_Model):
-    """Where the leader reports events of the cluster."""
+    """The configuration section `events`: the webhook URL to which the leader posts cluster events,
+    and the token file for that webhook.
+    """
 
     webhook: Annotated[str, BeforeValidator(read_webhook)]
     token_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
@@ -363,7 +402,9 @@ class Config(_Model):
 
     @property
     def cluster(self) -> Members:
-        """The initial members; this node alone if none are given."""
+        """The names and peer URLs of the cluster's founding members, from `initial-cluster`. If
+        that key is not set, this node is the only member.
+        """
         return self.initial_cluster or ((self.name, (str(self.peer_url),)),)
 
     @property
@@ -394,8 +435,8 @@ class Config(_Model):
         return Address(host="127.0.0.1", port=address.port)
 
     def retired(self) -> Iterator[str]:
-        """Yield a message for each obsolete setting. Unlike warnings, these are not in the
-        status.
+        """Yield a message for each obsolete key that the configuration still sets. Unlike
+        `warnings`, these messages do not appear in `kingbus status`.
         """
         if self.server is not None and self.server.workers:
             yield "server.workers: has no effect, the node serves all replicas itself; remove it"

@@ -68,10 +68,10 @@ def read_duration(value: object, *, needs_unit: bool = False) -> float:
 
 
 def read_duration_with_unit(value: object) -> float:
-    """Read a duration that must have a unit.
+    """Parse a configured duration into seconds, refusing a number without a unit.
 
-    It is for Raft's timers, which etcd takes in milliseconds, and for how long data is kept: a `7`
-    that was meant in days would delete it after seven seconds.
+    This is used where a bare number would be misread. etcd users expect Raft timers in
+    milliseconds, and a retention of `7`, meant as days, would delete data after seven seconds.
     """
     return read_duration(value, needs_unit=True)
 
@@ -174,7 +174,9 @@ def read_hosts(value: object) -> tuple[str, ...]:
 
 
 def read_peer_url(value: object, info: ValidationInfo) -> Url:
-    """Read `peer-url`. A joining node may give a wildcard, since the cluster sees its address."""
+    """Parse the `peer-url` setting. A node that is joining a cluster may give a wildcard address
+    such as 0.0.0.0, because the cluster learns the real address from the join request.
+    """
     if isinstance(value, Url):
         return value
     return _require_valid_host(
@@ -218,8 +220,8 @@ def read_optional_path(value: object) -> Path | None:
 def read_addresses(value: object) -> tuple[Address, ...]:
     """Read source addresses from a list, or from one text with commas between them."""
     found = parse_list(value)
-    # A configuration with a mistyped spare address may already be in use, so a bad host after the
-    # first is only a warning.
+    # Only the first source address must have a valid host name. A bad name in a fallback address
+    # causes just a warning, so that existing configurations with such a typo still start.
     return tuple(read_source_address(each, any_host=at > 0) for at, each in enumerate(found))
 
 

@@ -47,14 +47,16 @@ class OwnAttributes:
         self._store = store
 
     async def announce(self) -> None:
-        """Replicate this member's attributes if they differ from the log and there is a leader.
+        """Write this member's attributes, such as its version and addresses, to the Raft log if
+        they have changed and the cluster has a leader.
 
         Raises a KingbusError if the attributes cannot be replicated.
         """
         current = self._current_attributes()
         if not self._new_voter.has_passed:
-            # Publish nothing until `NewVoterCheck` has passed, because that check treats any record
-            # of this member in the log as proof that the member has lost its data.
+            # Publish nothing until `NewVoterCheck` has passed. That check runs when a node starts
+            # with an empty data directory, and treats any Raft log entry about the node as proof
+            # that the node ran before and lost its data.
             return
         if self._view.state().members.get(current.member_id) == current:
             return
@@ -62,7 +64,9 @@ class OwnAttributes:
             await self._store(current)
 
     def _current_attributes(self) -> MemberAttributes:
-        """Build this member's attributes, leaving out fields that some member cannot read yet."""
+        """Build the attributes that this member publishes in the Raft log, leaving out fields that
+        members with an older kingbus version cannot read.
+        """
         version = self._view.lowest_version()
         attributes = MemberAttributes(
             peer_tls=(

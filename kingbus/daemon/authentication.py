@@ -42,17 +42,20 @@ AUTH_CALL_METHOD: Final = "authentication"
 CALL_SECONDS_MAX: Final = 1.0
 POLL_SECONDS: Final = 0.5
 UPGRADE_POLL_SECONDS: Final = 5.0
-"""The interval at which peers are polled while any member runs an earlier version."""
+"""During a rolling upgrade, the interval in seconds at which the other members are asked whether
+their admin APIs require credentials.
+"""
 REQUEST_WAIT_SECONDS_MAX: Final = 5.0
 """How long an API request waits for a new member to learn whether credentials are required."""
 
 
 class ClusterAuthentication:
-    """Finds out which credentials the cluster requires, from the log or from peers.
+    """Finds out which credentials the admin API must require, from the Raft log or, while this
+    member's log is outdated, from the other members.
 
-    `is_open` is true if this member's own configuration requires no credentials. `foreseen` is the
-    membership that a member with an empty log expects. `has_joined` is true if this member joined a
-    cluster that already existed.
+    `is_open` is true if this member's own configuration requires no credentials. `foreseen` lists
+    the members to ask while the local log is still empty. `has_joined` is true if this member
+    joined a cluster that already existed.
     """
 
     def __init__(
@@ -74,7 +77,9 @@ class ClusterAuthentication:
         self._call = call
         self._is_far_behind = is_far_behind
         self._heard = (0, Authentication())
-        """The applied index and the required credentials that the most advanced peer reported."""
+        """The newest answer from another member: the Raft index that the member had applied, and
+        the admin API credentials required at that index.
+        """
         self._has_asked = False
         self._has_answer = False
         self._news = trio.Event()
@@ -93,15 +98,17 @@ class ClusterAuthentication:
                 self._configured.tokens.append(made)
 
     def announcement(self) -> Authentication | None:
-        """Return the authentication settings to publish with this member's attributes.
+        """Return this member's admin API authentication settings, for publication in the Raft log.
 
-        Returns None until all members are known to understand that field.
+        Return None until every member is known to run a kingbus version that can read those
+        settings.
         """
         state, present = self._view.state(), self._member_ids()
         own = state.members.get(self._id)
         if own is None:
-            # Publish nothing yet, because this member may not know the versions of its peers until
-            # its own first announcement has been applied.
+            # Publish no authentication settings yet. Until this member has applied the Raft entry
+            # with its own attributes, it may not know whether the other members' versions can read
+            # the settings.
             return None
         all_are_known = state.has_identity or present <= state.members.keys()
         if not own.HasField("authentication") and (self._is_upgrading or not all_are_known):
@@ -121,9 +128,10 @@ class ClusterAuthentication:
         )
 
     async def required(self) -> Authentication:
-        """Return the credentials that the cluster requires.
+        """Return the credentials that the cluster requires for admin API requests.
 
-        Raises UnavailableError if this member has not found out within WAIT_SECONDS_MAX.
+        A member that has just started waits up to `REQUEST_WAIT_SECONDS_MAX` to learn them from its
+        peers, and then raises UnavailableError.
         """
         with trio.move_on_after(REQUEST_WAIT_SECONDS_MAX):
             while not self._has_asked or self._is_requirement_undecided:
@@ -136,7 +144,9 @@ class ClusterAuthentication:
         return self.newest()[1]
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem during an upgrade if only some of the members require credentials yet."""
+        """Yield a status warning if, during a rolling upgrade, some members require credentials for
+        their admin API and others do not.
+        """
         if self._is_upgrading:
             known = self._openness | {self._id: _auth_mode_label(self._configured.required)}
             if text := mixed_auth_warning(
@@ -159,8 +169,8 @@ class ClusterAuthentication:
         """Poll the peers whenever this member's log may be outdated. Runs until cancelled."""
         next_probe, was_required = trio.current_time(), False
         while True:
-            # Do not probe members of older versions in the first round of polling, because probes
-            # are slow and API requests wait for that round.
+            # Skip the slow HTTP probe of older-version members in the first polling round, because
+            # admin API requests are blocked until that round ends.
             probes = self._has_asked and self._is_upgrading and trio.current_time() >= next_probe
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
@@ -190,8 +200,9 @@ class ClusterAuthentication:
             self._has_answer |= answer["is_known"]
             if answer["index"] > self._heard[0]:
                 self._heard = answer["index"], unpacked(answer["cluster"], Authentication())
-        # A 404 comes from a member of an older version. While such a member exists, the cluster
-        # requires no credentials.
+        # Status 404 means that the peer's kingbus version predates cluster-wide authentication.
+        # Until that peer is upgraded, only each member's own configuration decides about
+        # credentials.
         elif reply.status == 404:
             self._has_answer = self._has_met_older = True
             if probes:
@@ -228,10 +239,10 @@ class ClusterAuthentication:
 
     @property
     def _is_requirement_undecided(self) -> bool:
-        """Whether this member cannot tell yet if authentication is required.
+        """Whether this member cannot tell yet if the admin API must require credentials.
 
-        In a new cluster, that is also the case while a peer that requires credentials has not
-        announced so in the log.
+        In a new cluster, that includes the time in which a peer is configured to require
+        credentials but has not yet written that setting to the Raft log.
         """
         if not self._is_requirement_known:
             return True
@@ -252,10 +263,12 @@ class ClusterAuthentication:
 
     @property
     def _is_requirement_known(self) -> bool:
-        """Whether this member's knowledge of the required credentials is recent enough to use.
+        """Whether this member's information about the admin API's required credentials is recent
+        enough to use.
 
-        Once a member has applied its own attributes, it has also applied everything that was
-        decided before it joined.
+        The information is recent if a peer has confirmed it. It is also recent once the member has
+        applied the Raft entry with its own attributes, which follows all decisions made before the
+        member joined.
         """
         if self._has_answer or not self._other_members():
             return True

@@ -34,7 +34,9 @@ class Capacity:
         `reserve-data-size` is used up.
         """
         if self._room.reason:
-            return True  # the disk itself is full, so neither a purge nor a setting helps
+            # The file system itself is full, so neither purging binlogs nor exceeding
+            # `reserve-data-size` would help.
+            return True
         return self._disk.is_full(self._node.uncommitted_bytes, only_open_left=self._has_purged_all)
 
     def disk_fault(self) -> str:
@@ -44,8 +46,8 @@ class Capacity:
         return self._room.reason or warn_if_disk_stalls(self._node.writing_seconds)
 
     def is_stuck(self) -> bool:
-        """Return whether a disk fault or a snapshot keeps new transactions from this node's
-        replicas.
+        """Return whether this node cannot pass new transactions to its replicas, because its disk
+        is full or stalled, or because it is installing a Raft snapshot.
         """
         return bool(self.disk_fault()) or self._node.status().is_installing
 

@@ -14,10 +14,10 @@ from kingbus.retention.departures import ReplicaDisconnect
 
 
 class ChannelView:
-    """Runs queries and actions on all channels of a node.
+    """Runs queries and actions on all replication channels of a node.
 
-    The view can be built before the channels exist. That is needed because the channels depend on
-    most of the objects that use the view.
+    The channels are looked up at each call, so this object can be built before them. That breaks a
+    dependency cycle: the channels need most of the components that use this object.
     """
 
     def __init__(self, channels: Callable[[], Channels]) -> None:
@@ -40,8 +40,8 @@ class ChannelView:
                 yield source.tls
 
     def default_source_quiet_at(self) -> float | None:
-        """Return the time at which the default channel's source was last known to have nothing more
-        to send. See `Receiver.quiet_at`.
+        """Return when the default channel's source server was last known to have sent its whole
+        binary log, or None if that is unknown. See `Receiver.quiet_at`.
         """
         return self._channels().default.receiver.quiet_at
 
@@ -81,7 +81,9 @@ class ChannelView:
             yield from channel.server.attempts.all(trio.current_time())
 
     def take_ended_dumps(self) -> Iterator[tuple[int, ReplicaDisconnect]]:
-        """Yield the channel number and details of each dump that has ended since the last call."""
+        """Yield the channel number and the disconnect details for each replica whose binlog stream
+        has ended since the previous call.
+        """
         for channel in self.all():
             for each in channel.server.pop_ended_dumps():
                 yield channel.number, each

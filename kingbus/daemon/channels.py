@@ -28,14 +28,17 @@ _log = log.get_logger("daemon")
 DEFAULT_CHANNEL_NAME: Final = ""
 """The default channel's name."""
 CHANNEL_RESTART_SECONDS: Final = 5.0
-"""The delay before a failed channel restarts: short, but long enough not to flood the log."""
+"""The delay before the tasks of a crashed replication channel are restarted. The delay keeps a
+channel that fails repeatedly from flooding the node's log file.
+"""
 
 
 class Channels:
-    """Creates, runs and removes the channels of a node.
+    """Creates, runs and removes the replication channels of a node.
 
-    `relays` has the logs of all channels, and `build` creates a channel by name. `changed` returns
-    an event that is set when configuration is applied or the leader changes.
+    `relays` holds every channel's replicated binlog data, and `build` creates the `Channel` object
+    for a name. `changed` returns an event that is set when the replicated configuration or the Raft
+    leader changes.
     """
 
     def __init__(
@@ -53,10 +56,11 @@ class Channels:
         self._served: Mapping[str, ChannelLog] = {}
 
     def all(self) -> Mapping[str, Channel]:
-        """Return all channels by name, in the order of their creation, the default channel first.
+        """Return all replication channels by name, in the order of their creation, with the default
+        channel first.
 
-        Every change replaces the mapping instead of modifying it. After a removal, the same name
-        may belong to another channel.
+        The returned mapping is never modified, so callers may iterate over it across awaits. A
+        channel that was removed and added again is a new object under the same name.
         """
         named = self._relays.named
         if named != self._served:
@@ -76,9 +80,11 @@ class Channels:
         return {name: each for name, each in self.all().items() if each is not self.default}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run all channels, and start and stop channels as the log adds and removes them.
+        """Run all replication channels, starting and stopping them as operators add and remove
+        channels.
 
-        The task counts as started once all existing channels have tried to listen.
+        The task reports itself as started once every existing channel has tried to open its port
+        for replicas.
         """
         running: dict[Channel, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
@@ -128,7 +134,9 @@ class Channels:
         _log.info("a channel was removed", channel=channel.name)
 
     async def stop_serving(self) -> None:
-        """Close all listeners and end their dumps."""
+        """Close every channel's port for replicas, and disconnect the replicas that are streaming
+        binlogs.
+        """
         async with trio.open_nursery() as nursery:
             for channel in self._channels.values():
                 nursery.start_soon(channel.listener.end)

@@ -16,13 +16,17 @@ class ClusterView:
         self._relays = relays
 
     def state(self) -> RelayState:
-        """Return the applied relay state. The object can be replaced, so callers must not keep
-        it.
+        """Return the replicated state, such as members, users and binlog files, as of the last
+        applied Raft entry.
+
+        Callers must not keep the object, because it can be replaced by a new one.
         """
         return self._relays.state
 
     def applied(self) -> int:
-        """Return the index of the last log entry that was applied to `state`."""
+        """Return the index of the last Raft log entry that this node has applied to its replicated
+        state.
+        """
         return self._relays.applied_index
 
     def changed(self) -> trio.Event:
@@ -52,13 +56,17 @@ class ClusterView:
         return bool(status.leader_id) and all(map(self.took_part, up))
 
     def members_below_version(self, version: int) -> list[str]:
-        """Return the names of the members whose announced log version is lower than `version`."""
+        """Return the names of the members whose kingbus supports only Raft log format versions
+        lower than `version`.
+        """
         state = self._relays.state
         known = (member for member in self._node.cluster if member.id in state.members)
         return [each.name for each in known if state.lowest_version([each.id]) < version]
 
     def lowest_version(self) -> int:
-        """Return the highest command version that every member understands."""
+        """Return the newest Raft log format version that every member supports. Features of later
+        versions must wait until all members are upgraded.
+        """
         return self._relays.state.lowest_version(member.id for member in self._node.cluster)
 
     def other_members(self) -> list[int]:
@@ -74,12 +82,14 @@ class ClusterView:
         return member_id == self._node.member_id or self._node.peers.was_heard(member_id)
 
     def took_part(self, member_id: int) -> bool:
-        """Return whether a member has ever published its attributes in the applied log."""
+        """Return whether a member has ever run in this cluster, as shown by a Raft log entry with
+        its attributes, such as its version and addresses.
+        """
         return member_id in self._relays.state.members
 
     def announced_key_id(self) -> str:
-        """Return the id of the cluster key in the log, or an empty string if there is no key
-        yet.
+        """Return the id of the cluster key (the secret that all members share) as recorded in the
+        Raft log, or an empty string if no key is recorded yet.
         """
         announced = self._relays.state.cluster_key
         return announced.key_id if announced is not None else ""

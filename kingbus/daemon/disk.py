@@ -16,15 +16,19 @@ from kingbus.storage.state_store import StateStore
 from kingbus.threads import Threads
 
 PEAK_SIZE_DECAY_FACTOR: Final = 0.9995
-"""The factor applied to the index's recorded peak size at each measurement. It halves the peak in
-twenty minutes.
+"""The factor by which the remembered peak size of the RocksDB index shrinks at each measurement,
+about once a second. An old peak is thus halved in twenty minutes.
 """
 INDEX_HEADROOM_DIVISOR: Final = 8
-"""The index's minimum share, divided by this number, is kept free above the recorded peak size."""
+"""The RocksDB index may grow beyond its recent peak size, so extra disk space is set aside for it:
+the index's minimum disk budget divided by this number.
+"""
 
 
 class NodeDisk:
-    """The disk usage of the node. Implements `retention.purger.Disk`."""
+    """Tracks how much of `reserve-data-size` the node's Raft log and RocksDB index use, so that old
+    binlog files are purged in time. Implements `retention.purger.Disk`.
+    """
 
     def __init__(
         self, *, store: LogStore, database: StateStore, runner: Threads, exceeds: bool = False
@@ -41,12 +45,15 @@ class NodeDisk:
         self._share = compute_database_budget(store.reserve_bytes)
         self._most = 0.0
         self._is_catching_up = False
-        # This is the first index and the size of the last log segment when the catch-up ended.
+        # When this member finishes catching up with the leader, this records the first Raft index
+        # and the size in bytes of its newest log file.
         self._caught_up_at: tuple[int, int] | None = None
 
     def set_catching_up(self, *, is_on: bool) -> None:
-        """Record that the member starts to catch up, or has applied and packed its whole
-        backlog.
+        """Record whether this member is catching up with the leader.
+
+        A catch-up ends once the member has applied all missed Raft entries and compacted their log
+        files. Until then, new log files are not preallocated.
         """
         self._is_catching_up = is_on
         self._store.preallocates = not is_on
@@ -54,11 +61,13 @@ class NodeDisk:
         self._caught_up_at = starts[-1], sizes[-1]
 
     def _temporary_bytes(self, usage: Usage) -> int:
-        """Return how many bytes the log occupies only temporarily, because the member catches up.
+        """Return how many bytes the Raft log occupies only temporarily, because this member is
+        catching up with the leader.
 
-        During the catch-up, the whole log counts as temporary. Afterwards the member's segments end
-        at other entries than its peers' segments, so up to one extra segment is not packed yet.
-        That segment uses the space of the next segment, until a segment's worth has been written.
+        During the catch-up, the whole log counts as temporary. Afterwards this member's segment
+        files end at other entries than its peers' files, so up to one extra segment is not
+        compacted yet. That segment counts as temporary until one more segment's worth of data has
+        been written.
         """
         if self._is_catching_up:
             return sum(usage.sizes)
@@ -93,23 +102,26 @@ class NodeDisk:
         return (usage.allocated_disk_bytes if usage.sizes else 0) + usage.index_bytes
 
     def is_full(self, pending_bytes: int, *, only_open_left: Callable[[], bool]) -> bool:
-        """Return whether the reserve is full, counting `pending_bytes` of unwritten proposals.
+        """Return whether the disk budget `reserve-data-size` is used up, counting `pending_bytes`
+        of Raft entries that are not written yet.
 
-        `only_open_left` returns whether no purge can free any more space, and is called only if the
-        reserve is full. In that case the reserve may be exceeded, if so configured.
+        The callback `only_open_left` says whether no binlog file is left to purge. In that case,
+        with `reserve-overflow: exceed`, the budget may be exceeded and the result is False.
         """
         if self._store.has_room(pending_bytes):
             return False
         return not (self._exceeds and only_open_left())
 
     async def measure(self) -> None:
-        """Measure the index's files; call this about once a second."""
+        """Measure the size of the RocksDB index on disk, and update the index's share of
+        `reserve-data-size`. Call this about once a second.
+        """
         try:
             taken = await self._runner(self._database.disk_bytes)
         except OSError:
             return  # Ignore a disk error here, because the next write to the log reports it.
-        # Do not remember the index's peak size during a catch-up, which writes much faster than
-        # normal operation.
+        # While this member catches up with the leader, use the index's current size instead of its
+        # peak size. The burst of writes causes a peak that normal operation never reaches.
         self._most = max(
             float(taken), 0.0 if self._is_catching_up else self._most * PEAK_SIZE_DECAY_FACTOR
         )

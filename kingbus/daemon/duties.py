@@ -20,13 +20,15 @@ from kingbus.transport.transport import Transport
 
 FITNESS_CALL_METHOD: Final = "fitness"
 SOURCE_ANSWER_SECONDS: Final = 0.35
-"""How long a voter waits for a source to answer. The leader tries twice, so it wins a close
-race.
+"""How long each voting member waits for the source server when the members compare who can reach
+the source. The leader tries twice, so a source that only just answers causes no change of leader.
 """
 
 
 class Duties:
-    """Reports this node's and its peers' fitness to lead. Implements `node.handover.Duties`."""
+    """Checks whether this node and the other voters are fit to be the Raft leader: each needs disk
+    space, an undamaged log and access to the source servers. Implements `node.handover.Duties`.
+    """
 
     def __init__(
         self,
@@ -61,7 +63,8 @@ class Duties:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
                 nursery.start_soon(self._check_source_access)
-        # Check our own access again after the peers answered: the source may have come back.
+        # Check this node's own access to the sources again after the peers have answered, because a
+        # source that was down may have come back meanwhile.
         access = await self._check_source_access()
         semi_sync = frozenset(
             name for name, each in self._active_sources().items() if each.has_semi_sync
@@ -79,9 +82,11 @@ class Duties:
         return {name: each for name, each in reaches.items() if each.is_replication_enabled}
 
     async def _check_source_access(self, member_id: int | None = None) -> dict[str, Access]:
-        """Check this member's access to each source, and return the results by channel name.
+        """Check whether this member can reach each source server, and return the results by channel
+        name.
 
-        With `member_id`, check the access of that peer, whose version is too old for CALL_METHOD.
+        With `member_id`, check that peer's access instead. This is needed for peers whose version
+        is too old to answer `FITNESS_CALL_METHOD`.
         """
         found = {}
 

@@ -35,10 +35,11 @@ class Endpoints:
         tls: AdminTls | None,
         of_cluster: Callable[[], Awaitable[Authentication]] | None = None,
     ) -> None:
-        """Prepare the servers. `tls` is set if admin-url is https.
+        """Prepare the HTTP servers of the admin API and the metrics. `tls` is set if admin-url uses
+        https.
 
-        `of_cluster` returns the credentials that the cluster requires, and is passed to
-        `AccessSettings`.
+        The callback `of_cluster` returns the credentials that the whole cluster requires for admin
+        API requests.
         """
         self._of_cluster = of_cluster
         self._options = options
@@ -70,7 +71,9 @@ class Endpoints:
         *,
         task_status: trio.TaskStatus[None],
     ) -> None:
-        """Serve until `stop`; errors in a request end only that request."""
+        """Serve the admin API and the metrics over HTTP until `stop` is called. An error in one
+        request does not stop the servers.
+        """
 
         async def exposition() -> bytes:
             await refresh_metrics()

@@ -22,19 +22,23 @@ from kingbus.storage.layout import LOGINS_FROM_INDEX_FILE
 from kingbus.threads import Threads
 
 LOGIN_WAIT_SECONDS_MAX: Final = 2.0
-"""How long a login waits for the member to catch up."""
+"""How long a MySQL client's login waits for a lagging member to catch up, so that the password is
+not checked against outdated accounts.
+"""
 STARTUP_LOGIN_DELAY_SECONDS: Final = 1.5
-"""For this long after the start, logins wait for a leader to report how far behind this member
-is.
+"""For this long after the node starts, MySQL logins wait for the Raft leader to report whether this
+member is behind and may have outdated accounts.
 """
 LOGIN_RECHECK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.5
 
 
 class AccountFreshness:
-    """Delays logins while this member's accounts are outdated.
+    """Delays MySQL logins while this member lags behind the Raft log, so that a dropped user or an
+    old password is not accepted.
 
-    Start `run` in the member's nursery. While `is_disk_full` returns true, no entry can be applied.
+    The caller must run `run` as a background task. `is_disk_full` says whether a full disk keeps
+    the member from applying Raft entries.
     """
 
     def __init__(
@@ -69,11 +73,13 @@ class AccountFreshness:
         return not is_outdated
 
     def is_far_behind(self) -> bool:
-        """Return whether this member fell far behind, and has not yet applied that backlog."""
+        """Return whether this member has fallen far behind the Raft leader, and has not yet applied
+        all the entries that it missed.
+        """
         node = self._node
         if node.leadership.is_ready:
-            # A leader has no backlog to wait for. After `force-new-cluster`, the missing entries
-            # would never arrive.
+            # A leader never waits for missed Raft entries. After a recovery with
+            # `force-new-cluster`, entries that the old cluster had committed would never arrive.
             self._needed = 0
         elif (catch_up := node.status().catch_up) is not None:
             self._needed = max(self._needed, node.known_commit, catch_up.begin + 1)
@@ -91,9 +97,11 @@ class AccountFreshness:
         return node.applied < max(self._stored, missed)
 
     def _lacks_entries_before_join(self) -> bool:
-        """Return whether this member has yet to apply entries that were committed before it joined.
+        """Return whether this member has yet to apply Raft entries that were committed before it
+        joined the cluster.
 
-        In the log, a member's own attributes come after everything decided before its first run.
+        The entry in which a member first publishes its attributes follows all such entries, so it
+        serves as the marker.
         """
         node, announced = self._node, self._view.state().members
         if node.member_id in announced or node.leadership.is_ready or node.lag.was_answered:
@@ -109,7 +117,8 @@ class AccountFreshness:
         )
 
     async def run(self) -> None:
-        """Record in BEHIND_FILE which index this member must reach while it is far behind.
+        """While this member is far behind, save the Raft index that it must reach in
+        `LOGINS_FROM_INDEX_FILE`, so that logins keep waiting even after a restart.
 
         The file is removed once the member has caught up. Runs until cancelled.
         """

@@ -27,8 +27,8 @@ POLL_SECONDS = 1.0
 
 
 class DiskSpaceMonitor:
-    """Tracks whether the disk is full, and lets writers wait. Implements
-    `node.machine.DiskSpaceMonitor`.
+    """Tracks whether the data directory's disk is full, and makes writes to the Raft log and the
+    database wait until space is freed. Implements `node.machine.DiskSpaceMonitor`.
     """
 
     def __init__(self, *, store: LogStore, ballast: Ballast, runner: Threads) -> None:
@@ -56,7 +56,8 @@ class DiskSpaceMonitor:
         retries.
         """
         self._waiting = str(error)
-        # Report a full disk for longer than the pause, so that the report covers the retry too.
+        # Keep reporting the full disk for twice the pause below, so that the warning does not
+        # disappear while the write is retried.
         self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
         self._report_disk_state()
         await trio.sleep(POLL_SECONDS)

@@ -29,18 +29,21 @@ _log = log.get_logger("daemon")
 POLL_SECONDS: Final = 1.0
 REPAIR_BACKOFF_SECONDS: Final = (2.0, 120.0)
 SEGMENT_CHECK_SECONDS: Final = 600.0
-"""The interval at which the ends of all segments are checked. Each time, the record of verified
-entries is cleared, so that readers verify them again.
+"""The interval at which the headers and footers of all Raft log segment files are checked for
+corruption. Each check also makes readers verify the checksums of entries again.
 """
 SCAN_PAUSE_SECONDS: Final = 0.002
-"""The pause after each MiB of a scan, which lets commits through."""
+"""The pause after each MiB while a damaged log file is scanned for repair, so that the scan does
+not delay commits.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class _RepairRetry:
-    """When to retry a failed repair: at the time `at`, or once a peer has the entry `missing`.
+    """The schedule for retrying a failed repair of a log segment file: at the time `at`, or as soon
+    as a peer can supply the Raft entry with the index `missing`.
 
-    Retries are limited because each attempt scans the whole segment.
+    Retries are limited because each attempt scans the whole file.
     """
 
     at: float = 0.0
@@ -49,10 +52,11 @@ class _RepairRetry:
 
 
 class Healer:
-    """Repairs damaged segments of the log in the background. Start `run` in the member's nursery.
+    """Repairs corrupt segment files of the Raft log with entries fetched from other members. The
+    caller must run `run` as a background task.
 
-    `wake_writer` makes the log close a damaged active segment. `record` adds an event to the
-    cluster's event journal.
+    `wake_writer` makes the log writer close a damaged file that is still being written. `record`
+    adds an event to the cluster's event journal.
     """
 
     def __init__(
@@ -118,8 +122,8 @@ class Healer:
             if str(error) != damage.obstacle:
                 _log.error("the log is not repaired yet", damage=damage.text, reason=str(error))
             damage.obstacle, retry.at = str(error), trio.current_time() + retry.backoff.next()
-            # Let readers try again, because the failed attempt may have repaired a part of the
-            # segment.
+            # Allow reads of the damaged log file again, because the failed attempt may have
+            # repaired a part of the file.
             self._store.damages.allow_reads()
             return
         if done is not None:
@@ -128,8 +132,8 @@ class Healer:
             )
             self._record(f"repaired its log: {done.path.name}: {done.what}")
         else:
-            # The repair found nothing to do. Pause, so that a fault which only readers hit causes
-            # no busy loop.
+            # A reader reported damage, but the repair found none. Pause, so that repeated reports
+            # of the same read error cause no busy loop.
             await trio.sleep(POLL_SECONDS)
 
 

@@ -18,15 +18,20 @@ from kingbus.state.command import version_needed
 
 VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
 URGENT_WAIT_SECONDS_MAX: Final = 3.0
-"""How long the first leader waits for all members to publish their versions: MEMBERS_SECONDS_MAX
-normally, and NEEDED_SECONDS_MAX if a client already waits for the identity or the cluster key.
+"""How long a new cluster's first leader waits for all members to publish their versions when a
+client already needs the server id or the cluster key. Otherwise the leader waits for
+`VERSIONS_WAIT_SECONDS_MAX`.
 """
 IDENTITY_WAIT_SECONDS_MAX: Final = 5.0
-"""How long a client waits for the cluster's server id and UUID to be drawn."""
+"""How long a MySQL client that connects to a new cluster waits for the leader to generate the
+cluster's server id and UUID.
+"""
 
 
 class IdentityDraw:
-    """Draws the cluster's random identity on the leader, and lets clients wait for it."""
+    """Generates, on a new cluster's leader, the random number from which the cluster's MySQL server
+    id and UUID are derived. Clients can wait until the number exists.
+    """
 
     def __init__(self, node: RaftDriver, relays: Relays) -> None:
         self._node = node
@@ -35,10 +40,11 @@ class IdentityDraw:
         self._is_needed = False
 
     async def step(self, *, needs_key: bool = False) -> bool:
-        """Propose the random identity if this node leads and the members' versions allow it.
+        """On the leader, write the random number for the cluster's server id and UUID to the Raft
+        log, if all members' versions support that.
 
-        Returns False while the cluster key has to wait for the identity. Raises a KingbusError if
-        the proposal fails.
+        Return False while this is still pending, in which case the caller must not create the
+        cluster key yet. Raises a KingbusError if the Raft proposal fails.
         """
         state, node = self._relays.state, self._node
         if state.has_identity:
@@ -48,8 +54,8 @@ class IdentityDraw:
         command = Command(drawn_identity=DrawnIdentity(number=1 + secrets.randbits(63)))
         members = [member.id for member in node.cluster]
         if state.lowest_version(members) < version_needed(command):
-            # Skip the random number, because a member of an older version can only derive the
-            # server id from the cluster id.
+            # Generate no random server id, because a member with an older kingbus version would
+            # still derive its server id from the cluster id, and the members would disagree.
             return True
         if self._led_at is None:
             self._led_at = trio.current_time()
@@ -62,7 +68,9 @@ class IdentityDraw:
         return True
 
     async def wait(self) -> bool:
-        """Wait briefly until this node knows the cluster's identity, and return whether it does."""
+        """Wait briefly until this node knows the cluster's MySQL server id and UUID, and return
+        whether the node knows them.
+        """
         self._is_needed = True
         with trio.move_on_after(IDENTITY_WAIT_SECONDS_MAX):
             while not self._relays.state.has_identity:

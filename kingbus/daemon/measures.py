@@ -23,9 +23,13 @@ from kingbus.threads import Threads
 
 POLL_SECONDS: Final = 10.0
 LATENCY_SAMPLES_MAX: Final = 30
-"""The number of samples that are kept. They span five minutes, so older slow writes are ignored."""
+"""The number of samples of disk write latency that are kept. They span five minutes, so older slow
+writes no longer affect `kingbus doctor`.
+"""
 LATENCY_WRITES_MIN: Final = 20
-"""The fewest writes for which a latency is reported. With fewer, one write would decide it."""
+"""The fewest Raft log writes from which a 99th percentile of the write latency is reported. With
+fewer writes, a single outlier would distort the result.
+"""
 LATENCY_QUANTILE: Final = 0.99
 
 

@@ -22,15 +22,17 @@ from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import UNCONFIRMED_START_FILE
 from kingbus.threads import Threads
 
-_RETRY_SECONDS = 1.0  # The check pauses this long between attempts while the cluster has no leader.
+# While the cluster has no leader, the check for a lost data directory is retried at this interval.
+_RETRY_SECONDS = 1.0
 
 
 class NewVoterCheck:
-    """Checks that the log has no trace of a voter that started with an empty directory.
+    """Checks that a voter that starts with an empty data directory has never run before. A voter
+    that lost its data has forgotten its Raft votes, and must not vote again.
 
-    `has_passed` is true from the start if no check is needed. Otherwise `passed` is called when the
-    check succeeds. `ask` queries the other members while no log arrives, and is None if this member
-    has the cluster key.
+    `has_passed` is true from the start if no check is needed. Otherwise the callback `passed` is
+    called when the check succeeds. `ask` queries the other members if this member lacks the cluster
+    key and so receives no Raft log; it is None otherwise.
     """
 
     def __init__(
@@ -79,15 +81,22 @@ class NewVoterCheck:
         self._passed()
 
     def _remove_unconfirmed_mark(self) -> None:
-        """Durably remove UNCONFIRMED_FILE, before this member writes about itself. Blocks."""
+        """Durably delete `UNCONFIRMED_START_FILE`, which marks a start with an empty data directory
+        that is not verified yet. Blocks.
+
+        This must happen before the member writes about itself to the Raft log, or the next start
+        would take those entries as a sign of lost data.
+        """
         if self._mark.exists():
             self._mark.unlink()
             LocalFileSystem().sync_directory(self._directory.path)
 
     async def _ask_peers_if_voter_is_known(self) -> None:
-        """Ask the other members whether this voter has run before, and raise an error if so.
+        """Ask the other members whether this voter has run before, and raise an error if so,
+        because the voter has then lost its data directory.
 
-        A cluster requires certificates only once all of its founding members have taken part.
+        A peer that already requires TLS certificates proves an earlier run: a cluster requires them
+        only after all founding members have run.
         """
         if self._ask is None:
             return

@@ -73,9 +73,10 @@ async def _wait_for_any(*events: trio.Event) -> None:
 
 
 class NodeProcess:
-    """Runs and stops the tasks of one node.
+    """Starts all tasks of one kingbus node, such as Raft, the channels and the admin API, and stops
+    them in the right order.
 
-    `sockets` are already bound. The caller closes `sockets` and `opened`.
+    `sockets` are already bound. The caller closes `sockets` and the data directory in `opened`.
     """
 
     def __init__(
@@ -111,9 +112,11 @@ class NodeProcess:
         return replace(self._options, credentials=credentials, joining=None)
 
     async def run(self, stop: Stop) -> Removed | None:
-        """Run the node until SIGTERM, SIGINT, its removal, or a reason to reopen it.
+        """Run the node until SIGTERM or SIGINT arrives, the node is removed from the cluster, or
+        its data files have to be replaced.
 
-        If a task fails, its error is raised.
+        Return the details of the removal if the node was removed, and otherwise None. If a task
+        fails, its error is raised.
         """
         try:
             return await self._run(stop)
@@ -142,8 +145,8 @@ class NodeProcess:
         retention.purger.replicas.restore(await self._runner(retention.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
-            # Start the task that copies a peer's files first, so that it can decline the leader's
-            # first entries if this member is far behind.
+            # Start the lag watcher before Raft. If this member is far behind, the watcher declines
+            # the leader's first entries and copies a peer's data files instead, which is faster.
             watch_lag = partial(self._reopening.watch_lag, parts.consensus.recipient)
             nursery.start_soon(tasks.run, "copy", watch_lag)
             await self._serve_peers(nursery)
@@ -223,7 +226,8 @@ class NodeProcess:
         await nursery.start(self._transport.serve, listener)
 
     async def _invite_absent_members(self) -> None:
-        # Dial without certificates, because the invited node has no cluster key yet.
+        # Connect without a TLS certificate, because the invited node has an empty data directory
+        # and lacks the cluster key that verifies certificates.
         view, dial = self._parts.consensus.view, PeerTls(None).dial
         await invite_absent_members(
             self._node.member_id, view.cluster, view.connected_members, dial

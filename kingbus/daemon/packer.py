@@ -1,6 +1,8 @@
-"""Packs this node's closed segments in the background, once every member could read the result.
+"""Decides when to rewrite completed segment files of the Raft log in a compact ("packed") format.
+`storage.packing` does the rewriting.
 
-This module decides when to pack. `storage.packing` does the packing.
+Packing runs in the background, and starts only once every member's version can read the packed
+format.
 """
 
 import time
@@ -22,7 +24,9 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 2.0
 PACKING_ROUND_SECONDS_MAX: Final = 0.2
-"""The longest stretch of packing in the worker thread. A stop has to wait this long at most."""
+"""The longest time for which the worker thread compacts log files without returning. A shutdown of
+the node waits at most this long for the thread.
+"""
 
 
 class SegmentPacker:
@@ -39,16 +43,20 @@ class SegmentPacker:
         self._hurried = trio.Event()
         self._is_stuck = False
         self.is_catching_up = False
-        """Whether the member is catching up. Its applied log then lacks the versions of later
-        members.
+        """Whether this member is catching up with the leader. If so, it may not have applied the
+        Raft entries that announce the versions of recently added members.
         """
 
     def will_free_space(self) -> bool:
-        """Return whether a segment is due to be packed, and packing can make progress."""
+        """Return whether waiting will free disk space, because a completed log file is ready to be
+        compacted and compaction is not stuck.
+        """
         return not self._is_stuck and self._is_due()
 
     def hurry(self) -> None:
-        """Start packing now, without pauses during a catch-up, because appends wait for space."""
+        """Start compacting log files immediately, because new Raft entries are waiting for disk
+        space. During a catch-up, the usual throttling pauses are skipped too.
+        """
         self._hurried.set()
 
     async def run(self) -> None:
@@ -69,9 +77,11 @@ class SegmentPacker:
                 await self._runner(self._packing.discard)
 
     def _is_due(self) -> bool:
-        """Return whether there is a segment to pack, and all members could read the packed form.
+        """Return whether a completed log file is ready to be compacted, and every member's version
+        can read the compact format.
 
-        Until the last member is upgraded, this member may be downgraded and keep its directory.
+        Until the last member is upgraded, this member may still be downgraded, and the old version
+        must be able to read its files.
         """
         view = self._view
         return (

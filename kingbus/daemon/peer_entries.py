@@ -17,13 +17,14 @@ from kingbus.transport.transport import Transport
 ENTRIES_CALL_METHOD: Final = "entries"
 CALL_SECONDS_MAX: Final = 5.0
 ENTRIES_PER_REPLY_MAX: Final = 1024
-"""The maximum number of entries in a reply. Their headers then fill at most half of the reply.
-
-Only a single large entry takes several replies.
+"""The maximum number of Raft entries sent in one reply to a member that repairs its log. The
+entries' headers then fill at most half of the reply, so only a single large entry needs several
+replies.
 """
 REPLIES_PER_FETCH_MAX: Final = 65
 
-# A request holds the first Raft index, the index after the last, and a byte offset into the answer.
+# A peer's request for Raft entries has three fields: the first index, the index after the last, and
+# the byte offset at which to resume a long answer.
 _REQUEST_STRUCT = struct.Struct("<QQQ")
 # Each entry's header holds its term, index, type, data length and checksum.
 _ENTRY_HEADER_STRUCT = struct.Struct("<QQBII")
@@ -47,8 +48,8 @@ class PeerEntries:
 
         Returns an empty list if no member has the entry `lo`.
         """
-        # Take the members from the transport: the damage may keep the current membership from being
-        # applied.
+        # Take the list of peers from the transport layer, because the damaged log may keep this
+        # member from applying recent membership changes.
         members, up = self._transport.peer_names(), self._view.connected_members()
         for member in sorted(members, key=lambda each: (each not in up, each != self._last_helper)):
             with suppress(KingbusError, ValueError, struct.error):

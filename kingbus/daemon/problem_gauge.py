@@ -1,4 +1,6 @@
-"""Keeps `kingbus_problem` and `kingbus_site_answer` current while they are scraped."""
+"""Runs the cluster's health checks when Prometheus scrapes the node, and exports the results as the
+metrics `kingbus_problem` and `kingbus_site_answer`.
+"""
 
 import time
 from collections import Counter
@@ -16,12 +18,16 @@ SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
 previous result.
 """
 RESULT_STALE_SECONDS: Final = 10.0
-"""If an examination of the cluster takes longer than this, the previous result counts as stale."""
+"""If a health check of the cluster takes longer than this, the metrics report a failed request
+instead of presenting the previous result as current.
+"""
 _STALE_PROBLEM_CODE: Final = "request-failed"
 
 
 class ProblemGauge:
-    """Updates the problem metrics. `run` examines the cluster whenever `refresh` requests it."""
+    """Exports the results of the cluster's health checks as Prometheus metrics. Each scrape calls
+    `refresh`, which makes the background task `run` perform the checks.
+    """
 
     def __init__(self, examiner: ClusterHealthChecker) -> None:
         self._examiner = examiner
@@ -30,7 +36,9 @@ class ProblemGauge:
         self._wanted_at = 0.0
 
     async def refresh(self) -> None:
-        """Request an examination of the cluster, and wait briefly for it to update the metrics."""
+        """Request a health check of the cluster during a Prometheus scrape, and wait briefly for
+        the check to update the metrics.
+        """
         if not self._wanted.is_set():
             self._wanted_at = trio.current_time()
             self._wanted.set()
@@ -43,7 +51,9 @@ class ProblemGauge:
             await self._done.wait()
 
     async def run(self) -> None:
-        """Examine the cluster on each request and update the metrics, until cancelled."""
+        """Run the cluster's health checks whenever a Prometheus scrape requests them, and update
+        the metrics with the results. Runs until cancelled.
+        """
         while True:
             await self._wanted.wait()
             counts = Counter(

@@ -48,7 +48,8 @@ class RecoveryLeases:
         self._operations = operations
         self._channels = channels
         self._calendar = RetentionClock()
-        # These are the thread ids of the binlog dumps that have sent all their transactions.
+        # These are the connection ids of restored servers that have already received every
+        # transaction of their point-in-time recovery.
         self._served: set[int] = set()
 
     async def step(self) -> None:
@@ -80,10 +81,12 @@ class RecoveryLeases:
                 await self._operations.remove(user.name)
 
     async def _renew_lease(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
-        """Renew the lease of one recovery.
+        """Update the expiry time of the point-in-time recovery that belongs to the temporary
+        account `user`.
 
-        `dumps` says for each dump's thread id whether its server has received everything. If
-        `dumps` is empty, the last server had received everything when it disconnected.
+        `dumps` maps the thread id of each connected server to whether that server has received all
+        transactions. If `dumps` is empty, the last server had received everything when it
+        disconnected.
         """
         is_served = all(dumps.values())
         is_news = not dumps or not self._served.issuperset(dumps)
@@ -97,10 +100,12 @@ class RecoveryLeases:
 
 
 def renewed_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
-    """Return the new expiry time of a recovery that has connections.
+    """Return the new expiry time of a point-in-time recovery to which a restored server is
+    connected.
 
-    A lease is renewed after half of its time. It is shortened only when a server on this node has
-    just received everything, because another node may serve a server that still lacks transactions.
+    The expiry is extended once half of the lease has passed. `is_served` says that the server has
+    all transactions, and `is_news` that this has only just happened. Only then is the lease
+    shortened, because another node may be serving a server that still lacks transactions.
     """
     seconds = FINISHED_LEASE_SECONDS if is_served else UNUSED_RECOVERY_EXPIRY_SECONDS
     is_short = expires < now + seconds / 2

@@ -29,38 +29,54 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 0.5
 INSTALLED_COPIES_MAX: Final = 4
-"""A member that has not caught up after installing this many copies replays the log instead."""
+"""A lagging member copies a peer's data files at most this many times. If the member is still
+behind afterwards, it catches up by replaying the Raft log.
+"""
 COPY_FAILURES_MAX: Final = 4
-"""After this many failed reopenings for a copy, a member replays the log instead of copying."""
+"""After this many failed attempts to install data files that were copied from a peer, a lagging
+member catches up by replaying the Raft log instead.
+"""
 DATABASE_REPLACEMENTS_MAX: Final = 3
 REPLACEMENT_WINDOW_SECONDS: Final = 600.0
-"""A database is replaced at most DAMAGES_MAX times in this period."""
+"""A damaged index database is replaced at most `DATABASE_REPLACEMENTS_MAX` times within this
+period, so that a bad disk causes no endless restart loop.
+"""
 
 
 @dataclass(slots=True)
 class CopyCount:
-    """Counts and limits how often the node was reopened for a copy since it last caught up."""
+    """Counts this member's attempts to install data files copied from a peer since the member last
+    caught up, so that the attempts can be limited.
+    """
 
     installed: int = 0
     failures: int = 0
     is_trimmed: bool = False
-    """Whether the index was dropped to free space for a copy that has not been installed yet."""
+    """Whether this member has deleted its index database to make space for a peer's data files, and
+    has not installed those files yet.
+    """
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether the member has to stop copying, and replay the rest."""
+        """Whether this member has used up its attempts to copy a peer's data files, and must replay
+        the remaining Raft log instead.
+        """
         return self.installed >= INSTALLED_COPIES_MAX or self.failures >= COPY_FAILURES_MAX
 
     def count_installed_copy(self) -> None:
-        """Record that a copy of a peer's files has replaced this member's log and index."""
+        """Count a successful installation of a peer's data files in place of this member's own Raft
+        log and index database.
+        """
         self.installed += 1
         self.is_trimmed = False
 
     def count_log_trim(self) -> None:
-        """Record that the local log was trimmed to make space for a copy of a peer's files.
+        """Record that old local log files were deleted to make space for downloading a peer's data
+        files.
 
-        Only a repeated trim counts as a failure. The first trim drops the index, so the member must
-        still be allowed to download the copy that replaces the index.
+        Only a repeated deletion counts as a failed attempt. The first deletion also drops the index
+        database, so the member must still be allowed to download the files that replace that
+        database.
         """
         if self.is_trimmed:
             self.failures += 1
@@ -74,14 +90,18 @@ class CopyCount:
 
 
 class Reopening:
-    """Decides when to reopen the node. It belongs to the process, and outlasts the node."""
+    """Decides when to restart the node inside the running process, to replace a damaged database or
+    to install data files copied from a peer. This object survives those restarts.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
         self.wanted = trio.Event()
         self.was_ready = False
         self.damage = ""
-        """The damage that was found in the database, kept until the member has caught up again."""
+        """The description of the corruption found in the index database, or an empty string. It is
+        kept for the status until the member has caught up again.
+        """
         self._keeps_damage = False
         self._staged: StagedCopy | None = None
         self._is_damaged = False
@@ -96,9 +116,10 @@ class Reopening:
             self.damage = opened.damage or self.damage
 
     def request_if_damaged(self, database: StateStore) -> bool:
-        """Request a reopening if the database is damaged and replacing it may help.
+        """Request an internal restart of the node to replace a damaged index database, unless the
+        database was replaced too often recently.
 
-        Returns whether such a reopening has been requested.
+        Return whether such a restart has been requested.
         """
         now, times = trio.current_time(), self._damaged_at
         is_hopeless = (
@@ -114,9 +135,11 @@ class Reopening:
     async def watch_index(
         self, node: RaftDriver, database: StateStore, record: Callable[[str], None]
     ) -> None:
-        """Poll the database for damage that a reader has found, and then request a reopening.
+        """Poll until a reader finds corruption in the index database, and then request an internal
+        restart of the node to replace the database.
 
-        Once a replaced database has caught up, `record` is called to add an event.
+        Once a replaced database has caught up, call `record` to add the repair to the cluster's
+        event journal.
         """
         while self._keeps_damage or not self.request_if_damaged(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
@@ -128,15 +151,19 @@ class Reopening:
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
     async def watch_lag(self, recipient: Recipient) -> None:
-        """Wait until `recipient` has downloaded a copy, then request a reopening to install it."""
+        """Wait until this member has fallen far behind and `recipient` has downloaded a peer's data
+        files. Then request an internal restart of the node to install the files.
+        """
         while self._copies.is_exhausted:  # noqa: ASYNC110  # `watch_index` polls for it as well
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
         self._staged = await recipient.run()
         self.wanted.set()
 
     def replace_data_files(self) -> None:
-        """Set a damaged database aside and install a downloaded copy, with the node closed.
-        Blocks.
+        """Move a damaged index database aside, and install any data files that were downloaded from
+        a peer.
+
+        Call this only while the node is closed. Blocks.
         """
         if self._is_damaged:
             put_database_aside(self._data_dir, self.damage)

@@ -1,8 +1,10 @@
-"""Keeps a member within its reserve while it catches up through Raft.
+"""Keeps a member's disk usage within `reserve-data-size` while the member catches up by replaying
+the Raft log.
 
-Entries arrive unpacked, and before the purges that freed space for them. So when the reserve is
-nearly full, the member starts no new segment until it has applied and packed the entries that it
-has. The member waits only for its own work that can make progress, so it never waits for ever.
+Replayed entries arrive uncompacted, and ahead of the purge commands that freed space for them. So
+when the space is nearly used up, the member starts no new log file until it has applied and
+compacted the entries that it has. The member waits only for its own work that can make progress, so
+it never waits for ever.
 """
 
 from typing import Final
@@ -18,15 +20,16 @@ from kingbus.storage.log import LogStore
 
 POLL_SECONDS: Final = 0.5
 SPARE_SEGMENTS: Final = 3
-"""Appends are not delayed while the reserve has space for this many segments: a new segment, its
-packed copy, and the growth of the index.
+"""Writes to the Raft log are not delayed while `reserve-data-size` has room for this many segment
+files: one new segment, its compacted copy, and one for the growth of the index database.
 """
 
 
 class Replay:
-    """Delays appends that would exceed the reserve during a catch-up.
+    """Delays writes to the Raft log that would exceed `reserve-data-size` while this member catches
+    up with the leader.
 
-    Start `run` in the member's nursery.
+    The caller must run `run` as a background task.
     """
 
     def __init__(
@@ -38,8 +41,8 @@ class Replay:
         self._packer = packer
 
     def must_wait(self, size: int) -> bool:
-        """Return whether an append of `size` bytes must wait for space that is about to be
-        freed.
+        """Return whether appending `size` bytes to the Raft log must wait, because disk space is
+        short and pending purges or compaction will soon free some.
         """
         node, store = self._node, self._store
         self._detect_catch_up()
@@ -51,8 +54,8 @@ class Replay:
             return False
         cannot_apply = node.gate.is_copying or bool(store.damage)
         if (cannot_apply or node.known_commit <= store.last_index()) and store.has_room(size):
-            # Do not wait, because the member is not working off a backlog, and a commit may depend
-            # on this entry.
+            # Do not delay the write. This member is not working through a backlog, so a commit at
+            # the source may be waiting for this Raft entry.
             return False
         if self._packer.is_catching_up:
             self._packer.hurry()

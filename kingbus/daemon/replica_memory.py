@@ -25,21 +25,25 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 LAST_SEEN_PRECISION_SECONDS: Final = 60
-"""The precision of the stored last-seen times. Connected replicas cause one write per period."""
+"""The precision with which each replica's last-seen time is saved to disk. While replicas are
+connected, the file is therefore rewritten only once in this period.
+"""
 REPLICAS_PER_PAUSE: Final = 100
-"""The interval between checks of the table grows by one step for each this many replicas. A
-thousand replicas thus cost no more than a hundred.
+"""The list of known replicas is checked for changes less often as it grows: the pause gets one
+interval longer for each this many replicas. A thousand replicas thus cost no more CPU time than a
+hundred.
 """
 RESTORED_AGE_SECONDS_MIN: Final = 2 * IDLE_MEMBER_POLL_SECONDS + 1
-"""The minimum age given to a replica from the file, so that it never counts as connected, however
-quick the restart was.
+"""A replica that is loaded from disk after a restart counts as last seen at least this long ago. It
+is thus never mistaken for a connected replica, however quick the restart was.
 """
 
 
 class ReplicaMemory:
-    """Saves and restores the table of known replicas.
+    """Saves the list of known replicas and their binlog positions to a file, and loads the list
+    after a restart.
 
-    Start `run` in the node's nursery. `clock` is the wall clock.
+    The caller must run `run` as a background task. `clock` returns the wall-clock time.
     """
 
     def __init__(
@@ -57,7 +61,9 @@ class ReplicaMemory:
         self._written: list[tuple[ReplicaRetentionNeed, float]] = []
 
     def read(self) -> list[ReplicaRetentionNeed]:
-        """Read the table of replicas, adding the time since it was written to each age. Blocks."""
+        """Load the list of known replicas from its file. The time since the file was written is
+        added to each replica's last-seen age. Blocks.
+        """
         path = self._directory.path / REPLICA_POSITIONS_FILE
         try:
             stored = json.loads(path.read_bytes())
@@ -107,7 +113,8 @@ class ReplicaMemory:
 
 def _with_added_age(need: ReplicaRetentionNeed, seconds: float) -> ReplicaRetentionNeed:
     age = need.seen_seconds_ago + seconds
-    # A marked entry keeps its exact age, so that it stays newer than the entry that it replaced.
+    # The record of a forgotten or refused replica keeps its exact age. Raising the age could make
+    # an older record of the same replica, held by another member, look newer.
     return replace(
         need,
         seen_seconds_ago=age

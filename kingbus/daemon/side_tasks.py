@@ -24,9 +24,13 @@ _log = log.get_logger("daemon")
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 30.0
 PROBLEM_CLEAR_SECONDS: Final = 15.0
-"""The problem of a failed task is cleared once the task has run this long since its restart."""
+"""`kingbus status` stops reporting a failed background task once the task has run for this long
+since its restart.
+"""
 BACKOFF_RESET_SECONDS: Final = 300.0
-"""After this long without a failure, the back-off begins anew."""
+"""Once a background task has run this long without a failure, its restart delay is reset to the
+minimum.
+"""
 REASON_CHARACTERS_MAX: Final = 200
 
 _FATAL_MODULE_PREFIXES: Final = (
@@ -38,7 +42,9 @@ _FATAL_MODULE_PREFIXES: Final = (
     "kingbus.relay.channel_log",
 )
 _NON_FATAL_MODULES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_writer"})
-"""Modules whose failed assertions are not fatal: they work on a copy, which is discarded."""
+"""The modules whose failed assertions do not end the node. They compact log files into a temporary
+copy, so a failure leaves the original files intact.
+"""
 
 
 def is_fatal(error: BaseException) -> bool:

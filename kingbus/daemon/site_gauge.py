@@ -1,6 +1,7 @@
-"""Exports the four answers with which `kingbus status` begins, as `kingbus_site_answer`.
+"""Exports the four summary lines of `kingbus status` (primary, commit safety, failover candidate
+and guards) as the metric `kingbus_site_answer`.
 
-`health.site` decides the answers, so the dashboard and the status cannot contradict each other.
+Both come from `health.site`, so a dashboard and `kingbus status` cannot contradict each other.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +17,9 @@ from kingbus.health.status_rows import receiver_status_by_channel
 StatusQuestion = Literal["primary", "commits", "successor", "guards"]
 STATUS_QUESTIONS: Final[Sequence[StatusQuestion]] = ("primary", "commits", "successor", "guards")
 NEUTRAL_ANSWER_VALUE: Final = -1
-"""The value of an answer that is neither good nor bad. Other values index `SEVERITIES`."""
+"""The value of the metric `kingbus_site_answer` for a status line that is unknown or does not
+apply. All other values are indexes into `SEVERITIES`.
+"""
 UNKNOWN_ANSWER_TEXT: Final = "unknown"
 
 
@@ -49,7 +52,8 @@ def compute_status_answers(
             return answers
         sites = {site["channel"]: site for site in summarize_channels(report, findings, now)}
     except (LookupError, TypeError, ValueError):
-        # The report contains other members' replies. A malformed reply must not end this node.
+        # The health report contains replies from other members. If a reply is malformed, export
+        # "unknown" instead of crashing this node.
         return answers
     configured = receiver_status_by_channel(report)
     for channel, question in answers:
@@ -63,9 +67,11 @@ def compute_status_answers(
 
 
 def _short_text(site: Site, question: StatusQuestion) -> str:
-    """Return an answer without the explanation that follows its colon.
+    """Return one summary line of `kingbus status` as a short metric label, without the explanation
+    that follows the colon.
 
-    An explanation may contain times and GTIDs, and would start a new series at every scrape.
+    The explanation may contain times and GTIDs, which would create a new Prometheus series at every
+    scrape.
     """
     text = site[question]["text"].partition(": ")[0]
     if question != "successor" or text == UNKNOWN_ANSWER_TEXT:

@@ -29,9 +29,11 @@ def place_of(archive: ArchiveSection | None) -> str:
 
 
 def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> None:
-    """Record in the data directory which archive it was restored from. Blocks.
+    """Write the location of the binlog archive from which the data directory was restored to a file
+    in that directory. Blocks.
 
-    With None the record is removed, so that the cluster takes over whatever archive it has.
+    If `archive` is None, delete the file. The cluster then counts as the replacement of the
+    original cluster, and not as a test restore.
     """
     path = data_dir / RESTORED_FILE
     if archive is not None:
@@ -49,7 +51,8 @@ def begins_trial(data_dir: Path, archive: ArchiveSection | None) -> bool:
     """
     path = data_dir / RESTORED_FILE
     if path.exists() and path.read_text().strip() == place_of(archive):
-        # Remove the record of the restore, so that this cluster remains the replacement even if its
-        # archive moves later.
+        # This cluster writes to the archive from which it was restored, so it replaces the original
+        # cluster. Delete the restore marker, so that a later change of the archive's location does
+        # not turn it into a test restore.
         record_restore_origin(data_dir, None)
     return path.exists()

@@ -22,7 +22,9 @@ class WithChangelogTables(TablePatterns):
     __slots__ = ()
 
     def matches(self, db: str, table: str) -> bool:
-        """Return whether the patterns match the table, or name the table whose changelog it is."""
+        """Return whether the table matches the patterns, or is gh-ost's changelog table (`_T_ghc`)
+        for a table `T` that matches.
+        """
         if super().matches(db, table):
             return True
         changelog = _GHOST_CHANGELOG_PATTERN.fullmatch(table)

@@ -37,7 +37,9 @@ from kingbus.statements.query_events import (
 )
 
 HELD_STATEMENT_BYTES_MAX: Final = 16 << 20
-"""The most bytes of table maps or variables that are held back for one statement."""
+"""The most bytes of TABLE_MAP or variable events that the table filter buffers while it waits to
+see whether their statement is sent.
+"""
 SUPPRESS_USE_FLAG_BYTES: Final = b"\x08\0"
 COMMIT_QUERY_BODY: Final = build_minimal_query_body(b"COMMIT")
 _TRACKED_XA_TRANSACTIONS_MAX: Final = 10_000
@@ -49,9 +51,11 @@ _HeldEvent = tuple[bytes, int]
 
 
 class NeedsEarlierLogError(Exception):
-    """The filter must know the triggers in the earlier log before it can process this event.
+    """The table filter cannot decide about a statement until it knows which triggers and views
+    earlier binlog events have created.
 
-    The caller looks them up and passes the event again. Each filter raises this only once.
+    The caller looks them up, and passes the same event to the filter again. Each filter raises this
+    only once.
     """
 
 
@@ -70,23 +74,28 @@ def _decode_name(name: bytes) -> str:
 
 
 class EventFilter:
-    """Adds the events that the user may see to `out`.
+    """Filters binlog events one at a time for a user who is restricted with `--tables`, and adds
+    the events about allowed tables to the buffer `out`.
 
-    The methods raise UnfilterableError and MalformedEventError.
+    The methods raise UnfilterableError for a transaction that cannot be filtered safely, and
+    MalformedEventError for a corrupt event.
     """
 
     def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
         self._patterns = patterns
         self.statements = StatementFilter(patterns)
-        # This is true once NeedsEarlierLogError has been raised, which happens only once.
+        # This records that the filter has already raised `NeedsEarlierLogError` to have earlier
+        # triggers looked up. One lookup is enough.
         self._has_asked = False
         self._out = out
         self.is_begun = False
-        """Whether the filter is inside a transaction that ends with an event of its own, such as
-        XID.
+        """Whether the filter is inside an explicit transaction, which a separate event such as XID
+        or COMMIT will end. False during a self-committing DDL statement.
         """
         self.is_empty = False
-        """Whether no event of the current transaction was added after its BEGIN."""
+        """Whether the current transaction is empty so far, because the filter has output its BEGIN
+        and dropped everything after that.
+        """
         self.emptied: dict[bytes, bool] = {}
         """For each prepared XA transaction, by XID, whether the filter removed all its changes and
         sent it as an ordinary empty transaction.
@@ -98,8 +107,8 @@ class EventFilter:
         self._xid = b""
         self._gtid: _HeldEvent | None = None
         self._context: list[_HeldEvent] = []
-        # This says for each table id whether the user may see the table. An id is valid for one
-        # statement.
+        # This maps the table ids from the current statement's TABLE_MAP events to whether the user
+        # may see each table. MySQL's table ids are only valid within one statement.
         self._tables: dict[int, bool] = {}
         self._maps: list[_HeldEvent] = []
         self._savepoints = SavepointRenamer()
@@ -123,26 +132,32 @@ class EventFilter:
         return self._gtid is not None
 
     def sync_after_bulk_filter(self, *, ends_any: bool, is_begun: bool, is_empty: bool) -> None:
-        """Update the state after `row_runs` has filtered whole statements in bulk.
+        """Bring this filter's transaction state up to date after `BulkRowFilter` has processed a
+        range of events in its place.
 
-        `ends_any` says that a transaction ended among them.
+        `ends_any` says that a transaction ended within that range. `is_begun` and `is_empty`
+        describe the transaction at the end of the range.
         """
         self.is_begun, self.is_empty, self._begin_end = is_begun, is_empty, 0
         if ends_any:
             self._savepoints = SavepointRenamer()
 
     def begin_compressed_payload(self, start: int, end: int) -> None:
-        """Record that the transaction's remaining events come from the compressed event
-        `start`-`end`.
+        """Record that the following events are decompressed from the TRANSACTION_PAYLOAD event
+        between the binlog positions `start` and `end`.
+
+        Raises NeedsGtidsError if the replica tracks its position by adding up event lengths.
         """
         if self._out.pads:
             raise NeedsGtidsError("it is compressed")
         self._payload, self._payload_log_pos = range(start, end), 0
 
     def take(self, event: BytesLike, size: int, end: int) -> None:
-        """Filter the next event, which has `size` bytes and ends at the position `end`.
+        """Filter the next binlog event, which has `size` bytes and ends at the binlog position
+        `end`.
 
-        If `event` is only the beginning, the caller passes the rest directly to `out`.
+        For a very large event, `event` holds only the first part, and the caller passes the
+        remaining bytes directly to the output buffer.
         """
         kind = kinds.KIND_OF_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
         if kind == kinds.ROWS:
@@ -184,7 +199,7 @@ class EventFilter:
             self._out.has_grown = True
         self._out.begin(event, size or len(event), end, log_pos)
 
-    # -- frames -----------------------------------------------------------------------------
+    # The following methods handle the events that begin and end a transaction.
 
     def _handle_gtid(self, event: BytesLike, end: int) -> None:
         self._end_statement()
@@ -249,7 +264,7 @@ class EventFilter:
         else:
             self._emit_boundary_event(event, end, frame)
 
-    # -- rows -------------------------------------------------------------------------------
+    # The following methods filter TABLE_MAP events and row events by their table.
 
     def _handle_table_map(self, event: BytesLike, end: int) -> None:
         self._held_bytes += len(event)
@@ -273,8 +288,9 @@ class EventFilter:
             elif len(event) == size:
                 self._rows = bytes(event), end
             else:
-                # This event is too large to hold back, so mark it as the end of its statement. Any
-                # further rows that pass the filter become a statement of their own.
+                # This row event is too large to buffer until it is known whether it is the
+                # statement's last allowed event. So set its STMT_END flag now, and send any further
+                # allowed rows as a new statement.
                 self._add(_with_statement_end(event[:ROW_EVENT_BODY_OFFSET]), end, size)
                 self._out.more(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
                 self._ended_early = True
@@ -303,7 +319,7 @@ class EventFilter:
         self._rows, self._tables, self._maps, self._context = None, {}, [], []
         self._maps_sent, self._held_bytes, self._ended_early = 0, 0, False
 
-    # -- statements -------------------------------------------------------------------------
+    # The following methods filter QUERY events, which contain SQL statements.
 
     def _handle_query(self, event: BytesLike, end: int) -> None:
         query = Query.decode(event)
@@ -350,8 +366,8 @@ class EventFilter:
         return self.statements.judge(query, text, self._out.server_version)
 
     def _emit_empty_transaction(self, event: BytesLike, end: int) -> None:
-        """Add an empty transaction in place of a dropped statement that was a transaction by
-        itself.
+        """Output an empty transaction in place of a filtered-out statement, such as DDL, that had
+        its own GTID. The replica thus still records that GTID.
         """
         if self._gtid is not None and self._gtid[0][EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB:
             self._gtid = as_ordinary_gtid_event(self._gtid[0]), self._gtid[1]
@@ -369,7 +385,9 @@ class EventFilter:
         )
 
     def _emit_begin(self, event: BytesLike, end: int) -> None:
-        """Add a BEGIN event that takes the position of this event's first bytes."""
+        """Output a synthetic BEGIN event in place of the dropped `event`. The BEGIN gets a binlog
+        position inside the dropped event's byte range.
+        """
         self._emit_held_gtid()
         begin = _event_with_header_of(event, EventType.QUERY, build_minimal_query_body(b"BEGIN"))
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)

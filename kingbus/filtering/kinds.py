@@ -8,8 +8,8 @@ from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import TABLE_ID_BYTES
 from kingbus.binlog.header import HEADER_BYTES
 
-# The kinds are plain integers, because numpy compares with them several times as fast as with an
-# enum.
+# These are the categories into which the table filter sorts binlog event types. They are plain
+# integers, because numpy compares integers several times as fast as enum members.
 UNKNOWN, GTID, END, QUERY, MAP, ROWS, DROPPED, FILE, CONTEXT, PAYLOAD, INCIDENT = range(11)
 
 _EVENT_NAMES_BY_KIND: Final = {

@@ -1,7 +1,9 @@
-"""Makes packets of the events that pass the filter, and keeps the client's position right.
+"""Wraps the binlog events that pass the table filter in MySQL packets, and keeps the client's
+binlog position correct although events are missing.
 
-An event keeps the `log_pos` of the stored file. Most clients take their position from that; a MySQL
-replica adds up lengths instead. See docs/decisions/0056-filtered-dumps.md.
+Each event keeps its original `log_pos`, from which most clients take their position. A MySQL
+replica adds up event lengths instead, and may need filler events. See
+docs/decisions/0056-filtered-dumps.md.
 """
 
 from collections.abc import Iterator
@@ -28,7 +30,9 @@ _FLAG_IGNORABLE: Final = 0x80
 
 
 class UnfilterableError(KingbusError):
-    """A transaction can neither be sent nor left out. The message reveals none of its content."""
+    """The table filter can neither send nor drop a transaction safely, so the replica's binlog
+    stream must stop. The message reveals none of the transaction's content.
+    """
 
 
 class NeedsGtidsError(UnfilterableError):
@@ -38,20 +42,22 @@ class NeedsGtidsError(UnfilterableError):
 
 
 class WrongTablesError(UnfilterableError):
-    """Skipping the transaction would hide later changes. The message says how to change
-    `--tables`.
+    """The table filter refuses a transaction that must not be skipped either, because the replica
+    would then miss later changes. The message says how to change `--tables`.
     """
 
 
 class NoEventThereError(KingbusError):
-    """A replica asked to start at a position at which no filtered event can have ended. Only
-    replicas that compute their position from event lengths get this error.
+    """A replica with a table filter asked to start at a binlog position that is not an event
+    boundary. Only replicas that compute their position from event lengths get this error.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Packets:
-    """Whole packets without sequence numbers. After them the client is at the position `end`."""
+    """A run of MySQL packets with filtered binlog events, whose sequence numbers are not filled in
+    yet. `end` is the client's binlog position after the last packet.
+    """
 
     data: memoryview
     offsets: NDArray[np.int64]
@@ -61,15 +67,20 @@ class Packets:
 
 @dataclass(frozen=True, slots=True)
 class PositionOverrun:
-    """A marker that the transaction ending at `position` got longer, so a replica has counted too
-    far.
+    """A marker in the filter's output: filtering made the transaction that ends at `position`
+    longer. A replica that adds up event lengths is now past that binlog position, and must be
+    corrected.
     """
 
     position: int
 
 
 def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
-    """Build an event that MySQL ignores, of this size or else of the smallest possible size."""
+    """Build an IGNORABLE binlog event of `size` bytes, which takes the place of filtered-out events
+    so that a replica's position stays correct.
+
+    The event is never smaller than a header and checksum.
+    """
     body = bytes(max(0, size - HEADER_BYTES - CRC_BYTES * crc))
     return build_event(
         EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_FLAG_IGNORABLE
@@ -77,17 +88,20 @@ def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> byt
 
 
 class Outbox:
-    """Collects filtered events as packets until `take` is called.
+    """Buffers the binlog events that passed the table filter as MySQL packets, until `take` returns
+    them.
 
-    Events that end at or before `start` are left out. With `pads`, filler events replace the bytes
-    that were filtered out. With `stamps`, each event gets its position, which MariaDB does not
-    always write.
+    Events that end at or before the binlog position `start` are left out. With `pads`, filler
+    events replace the bytes that were filtered out. With `stamps`, each event's `log_pos` is filled
+    in, which MariaDB does not always do.
     """
 
     def __init__(self) -> None:
         self.crc_bytes = 0
         self.server_version = ""
-        """The version of the server that wrote the current file."""
+        """The version string of the MySQL or MariaDB server that wrote the binlog file being
+        filtered.
+        """
         self.pads = False
         self.stamps = False
         self.is_for_mysql = False
@@ -102,9 +116,11 @@ class Outbox:
         replica that adds up event lengths has counted too far.
         """
         self.size = 0
-        """The number of bytes that wait to be returned by `take`, not counting filler events."""
+        """The total size in bytes of the packets in this buffer, not counting filler events."""
         self._items: list[tuple[bytearray, int] | range | Packets | PositionOverrun] = []
-        self._whole = 0  # This many of the items belong to complete transactions.
+        # This many buffered items belong to complete transactions, and are kept if the current
+        # transaction is refused.
+        self._whole = 0
         self._server_id = 0
         # The following fields track a large event that is added in parts.
         self._packet = bytearray()
@@ -112,8 +128,8 @@ class Outbox:
         self._is_continued = False
 
     def add(self, event: BytesLike, end: int, log_pos: int | None = None) -> None:
-        """Add an event, given without its checksum, in place of the stored event that ends at
-        `end`.
+        """Add a binlog event to the output, and compute its checksum. `event` has no checksum, and
+        `end` is the binlog position at which the original event ends.
         """
         self.begin(event, len(event), end, log_pos)
 
@@ -124,7 +140,11 @@ class Outbox:
         self.crc_bytes = crc_bytes
 
     def begin(self, part: BytesLike, size: int, end: int, log_pos: int | None = None) -> None:
-        """Add the first part of an event of `size` bytes, like `add`. Pass the rest to `more`."""
+        """Add the first part of a binlog event of `size` bytes to the output. The caller passes the
+        remaining bytes to `more`.
+
+        `end` is the binlog position at which the original event ends.
+        """
         if end <= self.start:
             return
         if self.pads:
@@ -140,8 +160,9 @@ class Outbox:
         self.more(memoryview(part)[HEADER_BYTES:])
 
     def more(self, part: memoryview) -> None:
-        """Add the next part of the event that was begun, if any. Bytes after its end are
-        ignored.
+        """Append the next bytes of the binlog event that `begin` has started.
+
+        Do nothing if no event is in progress. Bytes beyond the event's size are ignored.
         """
         if not self._packet:
             return
@@ -185,15 +206,15 @@ class Outbox:
             raise NoEventThereError("no event starts at this position")
 
     def record_overrun(self) -> None:
-        """Record that filtering made the transaction that has just ended longer, so that the
-        replica's position must be corrected.
+        """Mark in the output that filtering made the last transaction longer than the original. A
+        replica that adds up event lengths must then be told its correct binlog position.
         """
         if self.position > self.start:
             self._items.append(PositionOverrun(self.position))
 
     def mark_transaction_complete(self) -> None:
-        """Record that no transaction is open, so `withdraw` keeps everything that was added so
-        far.
+        """Mark all buffered events as belonging to complete transactions, so that they are still
+        sent if the filter refuses the next transaction.
         """
         self._whole = len(self._items)
 

@@ -1,7 +1,8 @@
-"""Writes and parses the error message with which a filtered dump ends.
+"""Formats and parses the error that a replica gets when the `--tables` filter cannot handle a
+transaction.
 
-A recovery gets the error only as text, in a MySQL server's Last_IO_Error. Members of released
-versions send the same text, so its words must not change.
+A point-in-time recovery can read this error only as text, from a MySQL server's Last_IO_Error.
+Members of released versions send the same text, so its words must not change.
 """
 
 import re
@@ -35,7 +36,7 @@ def format_filter_refusal(transaction: str, reason: str, way_past: str) -> str:
     tells the user how to skip the transaction, and is "" if it must not be skipped.
     """
     advice = f" Wait until all before it is applied, {way_past}." if way_past else ""
-    # The reason is last, because MySQL 5.6 shows only 320 characters.
+    # Put the advice before the reason, because MySQL 5.6 cuts Last_IO_Error after 320 characters.
     return f"{_REFUSAL_PREFIX_TEMPLATE.format(transaction)}.{advice}{_REASON_SEPARATOR}{reason}"
 
 
@@ -48,5 +49,7 @@ def parse_filter_refusal(text: str) -> FilterRefusal | None:
 
 
 def reword_for_option(option: str, reason: str) -> str:
-    """Reword a reason for a command that names its tables with another option."""
+    """Replace `--tables` in the table filter's error message by `option`, for commands whose option
+    for the table list has another name.
+    """
     return reason.replace(TABLES_OPTION_NAME, option)

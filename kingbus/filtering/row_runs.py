@@ -30,13 +30,15 @@ from kingbus.statements.query_events import Query, TransactionBoundary, classify
 PACKET_EVENT_OFFSET: Final = PACKET_HEADER_BYTES + 1
 _KIND_BY_EVENT_TYPE: Final = np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8)
 _QUERY_TAIL_OFFSET: Final = PACKET_EVENT_OFFSET + QUERY_SCHEMA_LENGTH_OFFSET
-"""The offset in a packet at which a QUERY event's "tail" begins. The tails of BEGIN events are
-equal for sessions with the same settings.
+"""The offset, in a packet with a QUERY event, of the event's schema length field. The bytes from
+there on (the "tail") are identical in all BEGIN events of sessions with the same settings, so they
+need to be parsed only once.
 """
 _BOUNDARY_QUERY_BYTES_MAX: Final = 512
 _SLICE_COPY_COST_BYTES: Final = 256
-"""Copying one slice costs as much as masking this many bytes, which decides how kept events are
-gathered.
+"""The overhead of copying one slice in Python, expressed as the number of bytes that numpy can mask
+in the same time. It decides whether the events that pass the filter are collected by slices or by a
+boolean mask.
 """
 
 ByteArray = NDArray[np.uint8]
@@ -66,8 +68,9 @@ class BulkRowFilter:
         )
         is_odd |= types == int(EventType.XA_PREPARE)
         self.is_empty = False
-        """Whether nothing was kept after the current BEGIN, as in `EventFilter`. Set it before
-        `filtered`, and read it afterwards.
+        """Whether the current transaction is empty so far, because everything after its BEGIN was
+        dropped. The caller copies this from `EventFilter` before calling `filtered`, and copies it
+        back afterwards.
         """
         self.ends_transaction = kind == kinds.END
         self._tails: list[bytes] = []
@@ -88,8 +91,11 @@ class BulkRowFilter:
         self._odd = np.append(np.flatnonzero(is_odd), len(kind))
 
     def _classify_boundary_queries(self, queries: IndexArray) -> IndexArray:
-        """Classify QUERY events by whether they begin or end a transaction, and remember the
-        replacement bytes for those that must be rewritten.
+        """Return for each of the QUERY events `queries` whether it begins a transaction, ends one,
+        or does neither.
+
+        Also store the replacement bytes for BEGIN and COMMIT events that have to be rewritten
+        before they are sent.
         """
         sizes = self._sizes[queries] - (_QUERY_TAIL_OFFSET + self._crc_bytes)
         tails, which = _distinct_strings(
@@ -103,11 +109,11 @@ class BulkRowFilter:
         return np.array([frame for frame, _ in read], np.int64)[which]
 
     def find_bulk_range(self, first: int) -> tuple[int, int]:
-        """Return the end of the range of events from `first` on that can be filtered in bulk, and
-        the index of the next event that cannot.
+        """Find the events from the index `first` on that can be filtered in bulk. Return the end
+        index of that range, and the index of the next event that must be filtered individually.
 
-        The range ends with a transaction, or with a statement of a transaction that continues in
-        the next batch.
+        The range ends after a complete transaction, or after a complete statement if the
+        transaction continues in the next batch of events.
         """
         odd = int(self._odd[self._odd.searchsorted(first)])
         ends = self.ends_transaction[first:odd]
@@ -146,8 +152,9 @@ class BulkRowFilter:
             is_empty = np.append(self.is_empty, is_begin[:-1])
             commits = np.flatnonzero(is_empty & (kind[kept] == kinds.END))
             if keep[np.maximum(kept[commits] - 1, 0)].any():
-                # Fall back to filtering one by one, because COMMIT is longer than XID and needs the
-                # space of a dropped event.
+                # Fall back to filtering event by event. An emptied transaction's XID event is
+                # replaced by a longer COMMIT event, and here no dropped event precedes the XID to
+                # provide the extra bytes.
                 return None
             tails[commits] = len(self._tails) - 1
         self.is_empty = bool(is_begin[-1])
@@ -223,8 +230,8 @@ class BulkRowFilter:
         return wanted[which], wanted[which[own]]
 
     def _write_commits(self, out: ByteArray, places: IndexArray, xids: IndexArray) -> None:
-        """Write the start of each COMMIT event, with the header of the XID event that it
-        replaces.
+        """Write the headers of the COMMIT events that replace the XID events of emptied
+        transactions. Each header is copied from its XID event, with the type changed to QUERY.
         """
         size = PACKET_EVENT_OFFSET + HEADER_BYTES - len(SUPPRESS_USE_FLAG_BYTES)
         _unaligned_view(out, f"V{size}")[places] = _unaligned_view(self._data, f"V{size}")[xids]

@@ -1,6 +1,7 @@
-"""Renames savepoints, because their names may contain any application's data.
+"""Renames savepoints in a table-filtered binlog stream, because a savepoint's name may reveal data
+of applications that the user must not see.
 
-A new name is no longer than the old one, unless a very short name follows many others.
+A new name is no longer than the original, unless a very short name follows many other savepoints.
 """
 
 import hashlib

@@ -52,39 +52,52 @@ class FilterDecision:
 
     action: Action
     text: bytes = b""
-    """The statement text to send instead of the original, in the statement's character set."""
+    """For the action REPLACE, the rewritten SQL that the table filter sends instead of the original
+    statement, in that statement's character set.
+    """
     reason: str = ""
-    """Why the transaction is refused. It may be shown to the user."""
+    """For the action REFUSE, why the table filter cannot handle the transaction. The text reveals
+    no hidden data, so it may be shown to the restricted user.
+    """
     is_lasting: bool = False
-    """Whether later changes would be missed if the refused transaction were skipped. `reason` then
-    says what to do instead.
+    """Whether the replica would miss later changes if the operator skipped the transaction that the
+    table filter has refused. `reason` then says what to do instead.
     """
     database: str | None = None
     """The default database to send with the statement, if the user may not see the original default
     database. None keeps the original.
     """
     loses_keys: bool = field(default=False, compare=False)
-    """Whether foreign keys to tables outside the user's list were cut out of the statement."""
+    """Whether the filter removed foreign keys from the DDL statement, because they reference tables
+    outside the user's `--tables` list.
+    """
     parents: Sequence[Name] = field(default=(), compare=False, repr=False)
-    """The parent tables of the foreign keys for which the statement is refused. The user must not
-    see them.
+    """The tables outside `--tables` that the refused statement references with foreign keys. Their
+    names must not be shown to the restricted user.
     """
     other_names: Sequence[Name] = field(default=(), compare=False, repr=False)
-    """The names outside the list that a table is renamed from or to. The user must not see them."""
+    """For a RENAME that crosses the filter, the old or new table names that are outside `--tables`.
+    They must not be shown to the restricted user.
+    """
     assumes_no_trigger: bool = field(default=False, compare=False)
-    """Whether the statement is left out only because the log has shown no trigger on its table."""
+    """Whether the statement is dropped only on the assumption that its table has no trigger, since
+    no CREATE TRIGGER for the table was seen in the binlog.
+    """
 
 
 class _UnskippableError(RefusedStatementError):
-    """A refusal that only a change of the table patterns can resolve."""
+    """The table filter refuses a statement that must not be skipped. The only remedy is to change
+    the user's `--tables` list.
+    """
 
 
 _KEEP_DECISION: Final = FilterDecision(Action.KEEP)
 _DROP_DECISION: Final = FilterDecision(Action.DROP)
 
 _DDL_OBJECTS_NOT_SENT: Final = STORED_PROGRAM_KINDS | SERVER_OBJECTS
-"""The object types whose DDL is left out. Views and stored programs can quote any table, and their
-changes are logged as rows.
+"""The kinds of objects whose DDL the table filter never sends. The definitions of views and stored
+programs may quote hidden tables, and the data changes that they make are logged as row events
+anyway.
 """
 _STATEMENT_FORMAT_REASON: Final = (
     "it has a change that is logged as a statement, which can reach any table through triggers, "
@@ -94,14 +107,21 @@ _STATEMENT_FORMAT_REASON: Final = (
 
 
 class StatementFilter:
-    """Judges statements in the order of the log, and remembers the views and triggers in them."""
+    """Decides for each SQL statement in the binlog whether a user who is restricted with `--tables`
+    receives it.
+
+    Statements must be passed in binlog order, because the filter remembers the views and triggers
+    that they create.
+    """
 
     def __init__(self, patterns: TablePatterns) -> None:
         self._patterns = patterns
         self.side_effects = SideEffects()
 
     def judge(self, query: Query, text: bytes, server_version: str) -> FilterDecision:
-        """Decide what to send of a query event, whose statement is `text`."""
+        """Decide whether the table filter keeps, drops, rewrites or refuses the SQL statement
+        `text` of the QUERY event `query`.
+        """
         return judge(
             text,
             database=query.database.decode(errors="surrogateescape"),
@@ -125,10 +145,12 @@ def judge(
     opened: Sequence[str] = (),
     side_effects: SideEffects | None = None,
 ) -> FilterDecision:
-    """Decide what to send of a statement.
+    """Decide whether a user who may see only the tables in `patterns` gets the logged SQL statement
+    `text` unchanged, rewritten or not at all, or whether the statement is refused.
 
     `database`, `sql_mode`, `charset` (the client's; 0 if unknown), `was_not_run` and the `opened`
-    databases are those of its `Query`. The statement is added to `side_effects`.
+    databases come from the statement's QUERY event. Views and triggers that the statement creates
+    are recorded in `side_effects`.
     """
     side_effects = side_effects or SideEffects()
     try:
@@ -182,8 +204,10 @@ def _depends_on_other_error(own: Name, what: str, patterns: TablePatterns) -> Re
 
 
 class _StatementJudge:
-    """Judges one statement as parsed in one SQL dialect. `reader` serves to rewrite the
-    statement.
+    """Decides what the table filter does with one SQL statement, parsed under one assumption about
+    the server's SQL dialect.
+
+    `reader` holds the statement's tokens, from which a rewritten statement is assembled.
     """
 
     def __init__(
@@ -205,7 +229,7 @@ class _StatementJudge:
             return _DROP_DECISION
         if statement.is_unreadable or (statement.effect is Effect.NONE and verb):
             raise unreadable()
-        # Drop statements without an object: those about accounts and caches, and comments that
+        # Drop statements that name no schema object, such as GRANT and FLUSH, and the comments that
         # MariaDB logs in place of an event.
         if not what:
             return _DROP_DECISION
@@ -245,8 +269,9 @@ class _StatementJudge:
         if kind is Bookkeeping.CHECKSUM and not known.writing_has_side_effects(
             table.db, table.table
         ):
-            # pt-table-checksum creates its table without triggers. If the statement opens a
-            # database without naming it, somebody has added a trigger.
+            # A write to pt-table-checksum's table can normally be dropped, because that table has
+            # no triggers. But if the event lists an allowed database that the statement does not
+            # name, a trigger must have touched that database, so refuse the statement.
             reach = read_referenced_objects(self._reader)
             named = {each.schema.casefold() for each in (*statement.tables, *reach.sources)}
             reads_view = any(
@@ -268,13 +293,15 @@ class _StatementJudge:
             return _DROP_DECISION
         must_exist = statement.verb == "DROP" and "EXISTS" not in statement.options
         if must_exist and not self._patterns.names_database(db):
-            # Add IF EXISTS, because a replica that was copied for `*.orders` may lack the databases
-            # that had no such table.
+            # Rewrite the statement to DROP DATABASE IF EXISTS. A replica that holds only the tables
+            # matching a pattern such as `*.orders` may never have had this database.
             return _replace_decision(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
         return _KEEP_DECISION
 
     def _judge_table_list(self) -> FilterDecision:
-        """Judge a statement that does the same to each table of a list."""
+        """Decide about a statement such as `DROP TABLE a, b` that lists tables. Tables outside the
+        filter are removed from the list, and the statement is dropped if none remains.
+        """
         reader, statement = self._reader, self.statement
         is_view, names = statement.object == "VIEW", list(statement.names)
         is_drop = statement.verb == "DROP" and statement.object != "INDEX"
@@ -283,8 +310,8 @@ class _StatementJudge:
         own = [name for name in names if self._is_allowed_table(name)]
         if not own:
             return _DROP_DECISION
-        # The DROP may fail on the replica, which has views and leftovers of online schema changes
-        # only if its initial copy had them.
+        # Add IF EXISTS to a DROP of a view, or of a leftover table of an online schema change,
+        # because the filtered replica has such objects only if its initial copy included them.
         may_fail = must_exist and (
             is_view
             or not all(self._patterns.most_specific_pattern(name.db, name.table) for name in own)
@@ -299,8 +326,11 @@ class _StatementJudge:
         )
 
     def _judge_rename(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> FilterDecision:
-        """Judge a rename by following the user's tables through its steps, as a swap may use any
-        name.
+        """Decide what the table filter sends for a RENAME TABLE, by tracing the allowed tables
+        through all of its rename steps.
+
+        Tracing is needed because a swap of two allowed tables may pass through a temporary name
+        outside the filter.
         """
         if all(self._is_allowed_table(name) for pair in pairs for name in pair):
             return _KEEP_DECISION
@@ -327,15 +357,16 @@ class _StatementJudge:
                 away[new.db, new.table] = here
         if not steps:
             return _DROP_DECISION
-        # All the user's tables are renamed to names outside the filter, so send a DROP TABLE for
-        # them.
+        # Every allowed table in this RENAME gets a name outside the filter. For the replica the
+        # tables disappear, so send DROP TABLE instead.
         if len(steps) == len(away):
             is_conditional = self.statement.verb == "RENAME" and "EXISTS" in self.statement.options
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
             gone = _replace_decision(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
-        # Refuse the rename, because foreign keys follow the renamed table, and the user would not
-        # see their cascades.
+        # Refuse a RENAME that moves some allowed table outside the filter while it keeps others.
+        # Foreign keys follow the renamed table, and the replica would miss the changes that they
+        # cascade.
         if away:
             refusal = _refuse_decision(
                 _depends_on_other_error(
@@ -371,7 +402,11 @@ class _StatementJudge:
         return self._keys(table, found.foreign_keys, found.start)
 
     def _keys(self, table: Name, keys: list[ForeignKey], body: int) -> FilterDecision:
-        """Cut the foreign keys to other tables out of a statement that has been read to its end."""
+        """Decide about a fully parsed CREATE or ALTER TABLE that may define foreign keys.
+
+        Foreign keys that reference tables outside the filter are removed from the statement. The
+        statement is refused if such a key cascades or has an automatically numbered name.
+        """
         outward = [key for key in keys if not self._is_allowed_table(key.parent)]
         parents = [key.parent for key in outward]
         # Refuse a cascading foreign key, because cascaded changes are not in the binlog.
@@ -382,14 +417,16 @@ class _StatementJudge:
             return _refuse_decision(error, parents)
         if not outward:
             return _KEEP_DECISION
-        # Treat the working copy of an online schema change specially, because it only carries over
-        # keys that the replica already lacks.
+        # The temporary table of gh-ost or pt-online-schema-change needs special treatment. Its
+        # foreign keys to hidden tables merely repeat keys that were already removed for the
+        # replica.
         is_copy = is_schema_change_copy(table.table)
         if not is_copy and only_recreates_keys(self._reader, outward, body):
             return replace(_DROP_DECISION, loses_keys=True)
         is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in keys)
         if not is_copied and any(key.is_numbered for key in outward):
-            # The replica would number later keys differently, so a DROP could hit the wrong one.
+            # Refuse to remove an unnamed foreign key. The replica would generate different
+            # `_ibfk_N` names for later keys, so a later DROP FOREIGN KEY could drop the wrong key.
             return _refuse_decision(
                 _crosses_filter_error(table, "gets an unnamed foreign key to a table"), parents
             )

@@ -32,15 +32,25 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Query, completed_xid
 
 BULK_FILTER_EVENTS_MIN: Final = 40
-"""The shortest run that is filtered in bulk. Fewer events are filtered faster one by one."""
+"""The fewest consecutive binlog events for which the numpy-based bulk filter is used. Fewer events
+are filtered faster one by one.
+"""
 EVENTS_PER_STEP: Final = 256
-"""Events that are filtered one by one between two pauses: a millisecond or two."""
+"""The table filter yields to other tasks after this many individually filtered events, which take
+one or two milliseconds.
+"""
 _DECOMPRESSED_BYTES_PER_EVENT: Final = 4 << 10
-"""Decompressing this many bytes counts as one event towards STEP_EVENTS."""
+"""When the table filter counts its work to decide when to yield to other tasks, decompressing this
+many bytes counts as much as filtering one event.
+"""
 _STATEMENT_BYTES_PER_EVENT: Final = 16
-"""Parsing this many bytes of a statement counts as one event towards STEP_EVENTS."""
+"""When the table filter counts its work to decide when to yield to other tasks, parsing this many
+bytes of SQL counts as much as filtering one event.
+"""
 _HOLD_BACK_PAUSES_MAX: Final = 16
-"""For how many pauses the start of a transaction is held back, in case the rest is refused."""
+"""The table filter buffers an unfinished transaction while it yields to other tasks up to this many
+times. If the transaction is refused within that time, the replica has received none of it.
+"""
 _LONG_STATEMENT_BYTES: Final = 8 << 10
 
 
@@ -53,8 +63,11 @@ class Pause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class XidLookupRequest:
-    """The filter's request to look up whether it sent the earlier XA PREPARE of `xid` as an empty
-    transaction. The caller searches the log before `position`, and stores the answer in `emptied`.
+    """The table filter's request to find out whether the earlier XA transaction `xid` was sent as
+    an ordinary empty transaction. If so, its XA COMMIT must be replaced too.
+
+    The caller searches the binlog before `position`, and stores the answer in
+    `FilteredStream.emptied`.
     """
 
     xid: bytes
@@ -63,7 +76,9 @@ class XidLookupRequest:
 
 @dataclass(frozen=True, slots=True)
 class TriggerLookupRequest:
-    """A request to set `statements.side_effects` from the views and triggers before `position`."""
+    """The table filter's request to find the views and triggers that were created in the binlog
+    before `position`. The caller stores them in `statements.side_effects`.
+    """
 
     statements: StatementFilter
     position: int
@@ -73,8 +88,9 @@ FilterStep = Packets | PositionOverrun | Pause | XidLookupRequest | TriggerLooku
 
 
 class FilteredStream:
-    """Filters a dump's stored packets, which must be in order from a transaction's or file's
-    start.
+    """Applies a user's `--tables` filter to the binlog packets that are streamed to one replica.
+
+    The packets must arrive in order, beginning at the start of a transaction or of a binlog file.
     """
 
     def __init__(
@@ -82,7 +98,9 @@ class FilteredStream:
     ) -> None:
         self.out = Outbox()
         self.position = 0
-        """The end of the last event that was read, or is being read."""
+        """The binlog position at the end of the event that the filter is reading, or has read
+        last.
+        """
         self.packet = 0
         """The index of the packet that the filter is reading, within the current batch."""
         self._start = 0  # This is the binlog position at which the current event starts.
@@ -99,29 +117,37 @@ class FilteredStream:
 
     @property
     def is_in_transaction(self) -> bool:
-        """Whether the output so far is known to end inside a transaction."""
+        """Whether the packets already returned to the caller are known to end in the middle of a
+        transaction.
+        """
         return self._events.is_begun and not (self.out.size or self._events.is_holding_back_gtid)
 
     @property
     def is_before_transaction(self) -> bool:
-        """Whether the output so far ends exactly before the current transaction."""
+        """Whether the caller has received all packets before the current transaction, and nothing
+        of that transaction, not even its GTID event.
+        """
         return self._events.is_holding_back_gtid and not self.out.size
 
     @property
     def emptied(self) -> dict[bytes, bool]:
-        """For each prepared XA transaction by XID, whether it was sent as an ordinary empty one."""
+        """Maps the XID of each prepared XA transaction to whether the filter removed all its
+        changes and sent it as an ordinary empty transaction.
+        """
         return self._events.emptied
 
     def abandon(self) -> None:
-        """Forget a refused transaction, to go on with the next."""
+        """Reset the filter's state after it has refused a transaction, so that filtering can
+        continue with the next transaction.
+        """
         emptied, self._events = self.emptied, EventFilter(self._patterns, self.out)
         self._events.emptied = emptied
         self._is_in_event, self._payload = False, None
         self._unpacked, self._unpacked_left = bytearray(), 0
 
     def move_to(self, position: int) -> None:
-        """Set the position at which the next event starts. The caller tells the client about any
-        skip.
+        """Set the binlog position at which the next input event starts, for example after
+        transactions were skipped. The caller must tell the replica about the jump.
         """
         if position != self.position:
             self.position = self.out.position = position
@@ -132,10 +158,11 @@ class FilteredStream:
     def take(
         self, data: memoryview, offsets: IndexArray, first: int, last: int
     ) -> Iterator[FilterStep]:
-        """Filter packets `first` to `last` - 1, and yield the packets to send and other steps.
+        """Filter the binlog packets with the indexes `first` to `last` - 1. Yield the packets to
+        send, and requests for the caller to pause or to look something up.
 
-        Raises UnfilterableError after yielding the transactions before the refused one, and
-        NoEventThereError.
+        Raises UnfilterableError for a refused transaction, after yielding all earlier transactions.
+        Raises NoEventThereError if the replica's start position is not an event boundary.
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])
@@ -158,7 +185,9 @@ class FilteredStream:
     def _filter_whole_events(
         self, data: memoryview, offsets: IndexArray, stop: int
     ) -> Iterator[FilterStep]:
-        """Filter the packets before `stop`, each of which is a whole event."""
+        """Filter the packets up to the index `stop`, each of which holds one complete binlog event.
+        Long runs of row transactions are filtered in bulk, and other events one by one.
+        """
         out, base, runs = self.out, self.packet, None
         if stop - base >= self._run_events_min and not out.stamps:
             runs = BulkRowFilter(data, offsets[base : stop + 1], self._patterns, out.crc_bytes)

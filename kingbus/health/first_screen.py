@@ -14,8 +14,8 @@ from kingbus.texts import counted
 
 SCREEN_COLUMNS: Final = 100
 PROBLEM_ROWS_MAX: Final = 12
-"""The most terminal rows for problems at the top. The other half of a 24-row screen shows the
-primary, commits, failover, guards and the first instances.
+"""The most terminal rows that the list of problems may take at the top of `kingbus status`. The
+other half of a 24-row screen is left for the summary of the database servers.
 """
 MORE_PROBLEMS_HEADING: Final = "MORE PROBLEMS"
 
@@ -35,11 +35,11 @@ _FAILOVER_UNREADY_PREFIX: Final = "would not work: "
 def split_problems(
     verdict: Verdict, findings: Sequence[Finding], sites: Sequence[Site]
 ) -> tuple[list[Finding], list[Finding]]:
-    """Divide the findings into those shown above each channel's summary and those shown further
-    down.
+    """Split the problems of `kingbus status` into those printed at the top and those printed
+    further down.
 
-    Many problems would otherwise push the summary off the screen. The worst finding is always shown
-    above.
+    A long list would otherwise push the summary of the database servers off the first screen. The
+    most severe problem is always at the top.
     """
     merged = group_findings(findings)
     if (
@@ -64,10 +64,12 @@ def _count_terminal_rows(lines: Sequence[str]) -> int:
 def format_verdict_and_problems(
     verdict: Verdict, findings: Sequence[Finding], left_out: int, *, is_site: bool = True
 ) -> list[str]:
-    """Return the verdict and the findings, and say how many more are shown further down.
+    """Return the top lines of `kingbus status`: the overall status, the problems, and the number of
+    further problems (`left_out`) that are listed below.
 
-    Warnings leave the verdict at OK, which monitors rely on. So that nobody takes that word for a
-    judgement of a site's databases, the first line also counts the warnings.
+    Warnings leave the overall status at OK, which monitoring relies on. With `is_site`, the first
+    line also counts the warnings, so that readers do not take OK to mean that all database servers
+    are fine.
     """
     headline = str(verdict)
     if is_site and findings and verdict.status == OK:
@@ -102,8 +104,11 @@ def sort_channels_worst_first(sites: Sequence[Site]) -> list[Site]:
 
 
 def format_channel_summary(site: Site, above: Sequence[Finding]) -> list[str]:
-    """Return a channel's labelled summary lines: primary, commits, automatic failover and guards.
-    The findings in `above` are not repeated.
+    """Return the summary lines of `kingbus status` for one channel, labelled Primary, Commits,
+    Automatic failover and Guards.
+
+    `above` lists the problems that are already printed higher up, whose explanations are not
+    repeated.
     """
     channel = _channel_name_suffix(site)
     answers = {
@@ -123,8 +128,8 @@ def _channel_name_suffix(site: Site) -> str:
 
 
 def _describe_automatic_failover(site: Site, above: Sequence[Finding]) -> str:
-    """Return the text about automatic failover, with "see above" in place of a reason that a
-    finding in `above` already gives.
+    """Return the text of the "Automatic failover" line in `kingbus status`. If a problem in `above`
+    already explains why a failover would not work, the reason is replaced by "see above".
     """
     text = site["successor"]["text"]
     primaries = {
@@ -174,8 +179,8 @@ def _format_time_ago(time: str | None, now: float) -> str:
 def format_unfit_server_reasons(
     sites: Sequence[Site], findings: Sequence[Finding]
 ) -> Iterator[str]:
-    """Yield the reason why each unfit server cannot be promoted, unless its state or a finding
-    already shows it.
+    """Yield, for `kingbus status`, the reason why each database server marked `unfit` cannot be
+    promoted to source. Servers that are down, or that already have a listed problem, are skipped.
     """
     subjects = {each.subject for each in findings}
     for site in sites:

@@ -37,8 +37,8 @@ def warn_if_redundancy_lost(cluster: Cluster) -> str:
 
 
 def warn_if_disk_stalls(writing_seconds: float) -> str:
-    """Return a warning if the current write to the log has been going on for too long, or else
-    "".
+    """Return a warning if a single write to the Raft log has been running for
+    `DISK_STALL_WARNING_SECONDS` or longer. Otherwise return "".
     """
     if writing_seconds < DISK_STALL_WARNING_SECONDS:
         return ""

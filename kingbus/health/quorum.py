@@ -1,4 +1,6 @@
-"""Counts the members that are up, as one node sees them. Pure."""
+"""Determines from one node's list of members whether the cluster has a Raft majority and a leader,
+and how many more failures it can tolerate. This module does no I/O.
+"""
 
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -9,10 +11,11 @@ NO_FAULT_TOLERANCE_TEXT: Final = "one more failure stops the cluster"
 
 
 class Quorum:
-    """Counts which members are up, and whether they form a majority with a leader.
+    """Counts the cluster members that are up, and determines whether they form a Raft majority with
+    a leader.
 
-    A node of an older version does not report which other members are up, so all count as up.
-    `silent` members are connected but do not answer, so the cluster cannot rely on them.
+    If the reporting node is too old to say which members are up, all count as up. The `silent`
+    members are connected but do not answer requests, so they do not count towards fault tolerance.
     """
 
     def __init__(self, members: Sequence[ClusterMemberData], silent: Collection[str] = ()) -> None:
@@ -32,8 +35,10 @@ class Quorum:
 
     @property
     def headline(self) -> str:
-        """The description of the members without the phrase NO_SPARE, which a verdict adds once for
-        all of its findings.
+        """A summary such as "2 of 3 members up (n3 down)".
+
+        Unlike `str()`, it omits "one more failure stops the cluster", which `kingbus status` adds
+        only once for all problems.
         """
         counted = f"{self._count - len(self.lost)} of {self._count} members up"
         if self.lost:

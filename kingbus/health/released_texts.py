@@ -72,8 +72,10 @@ def derive_api_error_code(message: str) -> str:
 
 
 def derive_search_warning_codes(last: Mapping[str, Any]) -> set[str]:
-    """Return the warning codes in the last line of a search result. From a plain text, only the
-    codes that clients act on are derived.
+    """Return the warning codes from the final summary line of a binlog search.
+
+    Older nodes send a warning only as text. From such a text, only the codes that clients act on
+    are derived.
     """
     if "warnings" in last:
         return {warning["code"] for warning in last["warnings"]}
@@ -85,15 +87,17 @@ def derive_search_warning_codes(last: Mapping[str, Any]) -> set[str]:
 
 
 def code_of_journal_warning(subject: str, text: str) -> str:
-    """Return the problem code for a warning in the journal, whose text begins with the member's
-    name.
+    """Return the problem code for a warning in the cluster's event journal that an older version
+    recorded only as text. The text begins with the member name `subject`.
     """
     return code_of_warning(text.removeprefix(f"{subject}: "))
 
 
 def derive_divergence_kind(reason: str) -> str:
-    """Derive the kind of divergence between a server and the relay from the record's message, for
-    old HistoryDiffers records that have no `kind`.
+    """Return how a database server's binlog history differs from the relay's, by matching the
+    message `reason`.
+
+    This is needed for HistoryDiffers records that older versions wrote without a `kind` field.
     """
     return _match_code_for_text(_DIVERGENCE_KIND_BY_PATTERN, reason, "lost")
 

@@ -10,8 +10,9 @@ from kingbus.api_types import ArchiveData, ClusterReplicaData, SeenReplicaData
 from kingbus.health.summary import LAG_WARNING_SECONDS
 
 State: TypeAlias = Literal["refused", "cut off", "lagging", "away", "attached"]
-"""The state of a replica, listed in the order in which tables sort them. The words are also values
-in `/events` and `/live`.
+"""The states of a replica, in the order in which `kingbus status` sorts them. "away" means
+disconnected, and "cut off" that a needed binlog file is purged. The admin API's `/events` and
+`/live` use the same words.
 """
 
 PROBLEM_CODE_BY_REPLICA_STATE: Final[dict[State, str]] = {
@@ -38,8 +39,10 @@ def state_of_absent_replica(replica: SeenReplicaData, archive: ArchiveData | Non
 
 
 def state_from_absence_cause(refusal: str | None, *, is_purged: bool) -> State:
-    """Return the state of an absent replica, given why it got error 1236 and whether its binlog
-    file is purged.
+    """Return the state of a disconnected replica: "cut off" if it needs purged binlogs, "refused"
+    if it got error 1236 for another reason, and otherwise "away".
+
+    `refusal` is the reason for the replica's last error 1236, if there was one.
     """
     if refusal:
         return "cut off" if refusal == "purged" else "refused"

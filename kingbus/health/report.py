@@ -1,4 +1,6 @@
-"""The replies of one node that `kingbus status` and `kingbus doctor` judge the cluster by."""
+"""Defines `Report`, the collected admin API replies of one node, from which `kingbus status` and
+`kingbus doctor` assess the cluster's health.
+"""
 
 from typing import Literal, NotRequired, TypeAlias, TypedDict, final
 
@@ -16,7 +18,9 @@ from kingbus.api_types import (
 
 @final
 class UnknownSource(TypedDict):
-    """Takes the place of a receiver's status if the request for it failed."""
+    """The placeholder for a source's replication status when the admin API request for that status
+    failed. `error` says why.
+    """
 
     status: NotRequired[None]
     error: str
@@ -27,8 +31,8 @@ SourceStatus: TypeAlias = SyncerStatusData | UnknownSource
 
 
 AdminPortProbeResult: TypeAlias = Literal["led", "answers", "hangs", "closed", "unknown"]
-"""The result of probing a member's admin port. `led` means that the port answers and the member has
-a leader.
+"""The result of probing the admin API port of a member that seems to be down. `led` means that the
+port answers and that member has a Raft leader; `answers` that it has none.
 """
 
 
@@ -59,10 +63,11 @@ class Report(TypedDict):
 def refresh_member_states(
     status: ClusterStatusData | None, cluster: list[ClusterMemberData]
 ) -> list[ClusterMemberData]:
-    """Return the members of `GET /cluster`, with their up and leader flags updated from the later
-    reply `status`.
+    """Return the member list from `GET /cluster`, with each member's up and leader flags taken from
+    the more recent reply `status`.
 
-    Otherwise the verdict could contradict the table while members start or stop.
+    The two replies can differ while members start or stop, and the first line of `kingbus status`
+    would then contradict its table of members.
     """
     later = {each["Id"]: each for each in status["members"]} if status is not None else {}
 
@@ -75,8 +80,8 @@ def refresh_member_states(
 
 
 def attached_replicas(report: Report) -> list[ClusterReplicaData]:
-    """List the replicas attached to any member. Without `cluster_status`, list only those of the
-    queried node.
+    """List the replicas that are connected to any member of the cluster. If the report lacks the
+    cluster-wide status, list only the replicas of the queried node.
     """
     if status := report["cluster_status"]:
         return status["replicas"]

@@ -1,7 +1,9 @@
-"""Describes the database servers of each channel, for `kingbus status` and the page. Pure.
+"""Summarizes each channel's database servers for `kingbus status` and the web page. This module
+does no I/O.
 
-A site answers four questions: who is the primary, are commits safe, who would take over, and are
-the guards running. An answer is `ok` only with evidence; whatever is unknown is called unknown.
+A summary answers four questions: which server is the primary, are commits safe, which server would
+take over, and are failover guards (`kingbus guard`) running. An answer is `ok` only with evidence;
+anything unknown is shown as unknown.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -89,18 +91,19 @@ class Site(TypedDict):
     successor: SummaryLine
     guards: SummaryLine
     instances: list[InstanceRow]
-    """The channel's servers in display order: the primary, the successor, the servers with a
-    problem, and then the rest.
+    """The channel's database servers in display order: the primary, the replica that would replace
+    it in a failover, the servers with a problem, and then the rest.
     """
     guard_rows: list[GuardRow]
     recent_failover: str | None
 
 
 def summarize_channels(report: Report, findings: Sequence[Finding], now: float) -> list[Site]:
-    """Summarize the database servers of each channel that has recorded servers. `now` is a Unix
-    time.
+    """Return the `kingbus status` summary for each channel whose database servers are managed by
+    kingbus. `now` is a Unix time.
 
-    Only the leader reports these servers, so a channel whose source is unknown is left out.
+    Only the leader knows these servers, so a channel is left out if its status could not be fetched
+    from the leader.
     """
     return [
         _summarize_channel(report, channel, source, findings, now)
@@ -110,8 +113,11 @@ def summarize_channels(report: Report, findings: Sequence[Finding], now: float) 
 
 
 def _has_guards_or_known_replicas(source: SyncerStatusData) -> bool:
-    """Return whether a channel has guards or recorded replicas. A plain relay lists only its source
-    and its configured addresses.
+    """Return whether kingbus manages this channel's database servers, because a failover guard is
+    expected or a replica is recorded.
+
+    A channel that merely relays binlogs lists only its source and that source's configured
+    addresses.
     """
     failover = source.get("failover")
     if failover and (failover["is_guarded"] or failover["guards"]):
@@ -153,8 +159,8 @@ def worst(severities: Iterable[Severity]) -> Severity:
 
 
 def _mark_unknown(site: Site, address: str) -> None:
-    """Mark a channel's summary and servers as unknown, because the leader that reported them has
-    been lost since.
+    """Set a channel's summary lines and server states to "unknown", because the cluster has lost
+    the leader that reported them. `address` is the last known primary.
     """
     unknown = _make_summary_line("unknown: the relay has no leader", "down")
     site["primary"] = _make_summary_line(
@@ -168,7 +174,8 @@ def _mark_unknown(site: Site, address: str) -> None:
         row["severity"] = worst((row["severity"], "warning"))
 
 
-# The four answers ---------------------------------------------------------------------------------
+# The following functions build the four summary lines: primary, commits, automatic failover and
+# guards.
 
 
 def _make_summary_line(text: str, severity: Severity) -> SummaryLine:
@@ -180,13 +187,17 @@ def _current_source_address(source: SyncerStatusData) -> str:
 
 
 def _collect_problem_codes(source: SyncerStatusData, address: str | None = None) -> set[str]:
-    """Collect the codes of the channel's problems, or only of those of one server."""
+    """Return the codes of the problems that the leader reports for a channel's database servers.
+    With `address`, return only the codes for that server.
+    """
     problems = source.get("problems") or ()
     return {each["code"] for each in problems if address in {None, each["subject"]}}
 
 
 def _primary_state(source: SyncerStatusData) -> tuple[str, Severity]:
-    """Return the state of the source as in an `InstanceRow`, with its severity."""
+    """Return the source server's state for the table in `kingbus status` (up, down, unknown,
+    read-only or suspect), and the severity of that state.
+    """
     codes = _collect_problem_codes(source, _current_source_address(source))
     entries = [each for each in source.get("instances") or () if each["role"] == "source"]
     if source["status"] != "running":
@@ -219,8 +230,9 @@ def _describe_primary(source: SyncerStatusData) -> SummaryLine:
 
 def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
     is_pulled = source["status"] == "running"
-    # Report waiting commits even while replicating or without semi-sync, because a full disk or a
-    # source's own semi-sync setting also blocks them.
+    # Blocked commits are reported even if the relay is connected, or is not configured for
+    # semi-sync. A full relay disk, or semi-sync that was enabled directly on the source, blocks
+    # them too.
     if "commits-wait" in _collect_problem_codes(source) and (
         is_pulled or not source.get("semi_sync")
     ):
@@ -244,7 +256,12 @@ def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
 
 
 def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
-    """Describe commits that are safe at this moment, with what limits the guarantee."""
+    """Return the "Commits" line of `kingbus status` for a source that currently waits for the
+    relay's semi-sync acknowledgements.
+
+    The line warns if earlier commits may be missing from the relay, or if the source's settings
+    could end the protection.
+    """
     if loss := source.get("known_loss"):
         return _make_summary_line(
             f"safe now, but the relay may lack earlier ones: {loss}", "warning"
@@ -257,7 +274,9 @@ def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
 
 
 def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
-    """Describe the commits of a source with semi-sync from which nothing is pulled."""
+    """Return the "Commits" line of `kingbus status` for a semi-sync source from which the relay is
+    not receiving. Its commits are then either blocked or unprotected.
+    """
     if holds_commits(source):
         condition = ", even if it is up" if _primary_state(source)[0] == "down" else ""
         return _make_summary_line(_COMMITS_WAITING_TEXT + condition, "down")
@@ -269,8 +288,8 @@ def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
 
 
 def _guard_failover_candidate(source: SyncerStatusData) -> str | None:
-    """Return the server that a guard would promote, or None if that server has since become
-    unreachable or may have lost rows.
+    """Return the address of the replica that the failover guards would promote. Return None if they
+    have no candidate, or if that replica has since become unreachable or may have lost rows.
     """
     failover = source.get("failover")
     named = failover["candidate"] if failover else None
@@ -283,8 +302,11 @@ def _guard_failover_candidate(source: SyncerStatusData) -> str | None:
 
 
 def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> SummaryLine:
-    """Describe the server that would take over. The guards' own choice is shown, since ranking the
-    servers again could name another.
+    """Return the "Automatic failover" line of `kingbus status`, which names the replica that would
+    replace a dead source.
+
+    The line shows the failover guards' own choice, because ranking the replicas again here could
+    give a different result.
     """
     failover = source.get("failover")
     if not failover:
@@ -334,11 +356,13 @@ def _describe_recent_failover(source: SyncerStatusData, now: float) -> str | Non
     return f"{who} promoted {change} {format_duration_rounded_down(age)} ago."
 
 
-# The instances ------------------------------------------------------------------------------------
+# The following functions build the table of database servers.
 
 
 def _serving_node_by_replica(report: Report, channel: str) -> dict[str, str]:
-    """Map the identity of each attached replica of a channel to the member that serves it."""
+    """Map the server UUID or server id of each connected replica of a channel to the name of the
+    cluster member from which it replicates.
+    """
     return {
         identity: each["node"]
         for each in attached_replicas(report)
@@ -399,9 +423,11 @@ def _promotion_fitness_label(instance: InstanceData, source: SyncerStatusData) -
 def _list_server_severities(
     findings: Sequence[Finding], instance: InstanceData, channel: str
 ) -> list[Severity]:
-    """List the severities of the findings about a server other than the source.
+    """List the severities of the health problems of one replica or former source, for its row in
+    `kingbus status`.
 
-    The source is also the subject of findings about guards and the relay, which are not its fault.
+    Problems listed under the current source are not included, because many of them are really
+    faults of the relay or the failover guards.
     """
     subject = f"server {instance['address']}" + (f" of channel {channel}" if channel else "")
     return [each.severity for each in findings if each.subject == subject]

@@ -12,8 +12,9 @@ from kingbus.texts import quote_shell_word
 
 COMMITS_WAIT_TEXT: Final = "commits at the source wait for the relay"
 OUTAGE_TIMEOUT_THRESHOLD_SECONDS: Final = 60
-"""The semi-sync timeout from which waiting commits are reported as an outage. With a shorter
-timeout, the source resumes before anybody reads the status.
+"""If the source's semi-sync timeout is at least this long, commits that wait for the relay are
+reported as an outage. With a shorter timeout, the source falls back to asynchronous replication
+before anybody could react.
 """
 
 
@@ -30,8 +31,8 @@ def release(address: str) -> str:
 
 
 def describe_waiting_commits(source: SyncerStatusData) -> str:
-    """Return a sentence saying that commits wait while nothing is pulled, or "" if the source's
-    last known settings do not make them wait.
+    """Return a sentence saying that the source's commits are blocked by semi-sync while the relay
+    is not receiving. Return "" if the source's last known semi-sync settings do not block commits.
     """
     if not source.get("semi_sync"):
         return ""
@@ -47,8 +48,8 @@ def describe_waiting_commits(source: SyncerStatusData) -> str:
 
 
 def holds_commits(source: SyncerStatusData) -> bool:
-    """Return whether the source's commits are known to wait for at least
-    `OUTAGE_TIMEOUT_THRESHOLD_SECONDS` while nothing is pulled.
+    """Return whether the source's known semi-sync settings block its commits for at least
+    `OUTAGE_TIMEOUT_THRESHOLD_SECONDS` when the relay stops acknowledging.
     """
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     timeout = settings.get("timeout", "")
@@ -57,8 +58,8 @@ def holds_commits(source: SyncerStatusData) -> bool:
 
 
 def find_refused_login_problem(source: SyncerStatusData) -> tuple[str, str] | None:
-    """Return why a receiver that is pulling could not log in again, and the remedy. Return None if
-    no login is refused.
+    """Return the description and the remedy if the source refuses new logins of the relay, so that
+    a running replication could not reconnect. Otherwise return None.
     """
     for problem in source.get("problems") or ():
         if problem["code"] in LOGIN_REFUSAL_CODES:

@@ -1,4 +1,6 @@
-"""The rows of the tables of `kingbus status`. Pure."""
+"""Builds the rows of the member, source and replica tables that `kingbus status` prints. This
+module does no I/O.
+"""
 
 from collections.abc import Collection, Iterator
 from typing import Any, Final, TypeGuard, get_args
@@ -96,11 +98,11 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
 
 
 def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
-    """Return lines that say whether a dead source would be replaced, and which servers a crash
-    would make suspect.
+    """Return the lines of `kingbus status` that say whether an automatic failover would work, and
+    which replicas could lose rows in a crash because of lax flush settings.
 
-    A channel gets the failover line only if semi-sync or a guard suggests that somebody wants a
-    failover. The channels in `answered` are skipped, because their summary already has that line.
+    A channel gets the failover line only if it uses semi-sync or a failover guard. The channels in
+    `answered` are skipped, because their summary already has that line.
     """
     crashes = [
         f"After a crash, {each['address']} would be suspect: it has {each['lax_flushing']}"
@@ -118,8 +120,8 @@ def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
 
 
 def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
-    """Yield a line for each channel that says how far back its log reaches. Older nodes do not
-    report this.
+    """Yield a line for each channel that says how old its oldest stored binlog file is. Nodes of
+    older versions do not report that age, and yield no line.
     """
     for channel in report["channels"]:
         if since := channel.get("first_time"):
@@ -133,7 +135,9 @@ def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
 
 
 def readiness(failover: FailoverReadinessData) -> str:
-    """Describe whether a guard would promote a server now, or why not."""
+    """Return the text that names the replica that a failover guard would promote if the source died
+    now, or that says why no automatic failover would happen.
+    """
     if failover["candidate"]:
         return f"ready, to {failover['candidate']}"
     return f"{'would not work' if failover['is_guarded'] else 'off'}: {failover['obstacle']}"

@@ -43,17 +43,18 @@ def format_duration_rounded_down(seconds: float | None) -> str | None:
 
 
 def is_replica_listener_missing(status: ClusterStatusData) -> bool:
-    """Return whether replicas are absent and no member listens for them.
+    """Return whether known replicas are disconnected while no running member has an open port for
+    replicas.
 
-    Only the default channel is checked, because members report only its listener.
+    Only the default channel is checked, because members report only that channel's port.
     """
     listens = any(each["isUp"] and each["listener"] for each in status["members"])
     return not listens and any(not each["channel"] for each in status["away"])
 
 
 class Replica(TypedDict):
-    """The fields from which a replica's name is built. `channel` and `server_id` are used too if
-    they are present.
+    """The fields of a replica's status from which its display name is built. The optional keys
+    `channel` and `server_id` are used too if they are present.
     """
 
     host: str

@@ -35,14 +35,18 @@ class ProblemKind:
     action: str
     """What to do, as a complete command or one short sentence."""
     advice: str = ""
-    """What `doctor` prints in place of `action`; commands are in backticks."""
+    """The longer remedy that `kingbus doctor` prints instead of the short `action`. Commands in the
+    text are in backticks.
+    """
     cause: str = ""
     is_broken: bool = False
     """Whether this problem means that something does not work now, so that `kingbus doctor` exits
     with status 2.
     """
     mild_if: str = ""
-    """The condition under which this problem is only a warning, in words."""
+    """A sentence for the documentation that says when this problem is only a warning instead of
+    having its usual severity. Empty if it never is.
+    """
 
 
 _NO_LEADER_ALERT: Final = Alert("KingbusNoLeader", "30s")
@@ -332,8 +336,11 @@ _MACHINE_PROBLEM_KINDS: Final = {
 
 
 def _make_divergence_problem_kind(meaning: str, severity: Severity = "degraded") -> ProblemKind:
-    """Build the table entry for diverged histories that stop the receiver. Each remedy may lose
-    data, so the action refers to the full list.
+    """Build the problem description for a case in which a database server's transactions differ
+    from the relay's.
+
+    Every remedy may lose data, so the action recommends none, and refers to the choices that
+    `kingbus status` lists.
     """
     action = "choose among the commands that kingbus status shows for this server"
     return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, is_broken=True)

@@ -1,4 +1,6 @@
-"""Summarizes the problems of the cluster in one sentence and an exit code. Pure."""
+"""Condenses the cluster's health problems into the first line of `kingbus status` (OK, DEGRADED or
+DOWN, with a reason) and an exit code. This module does no I/O.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -34,21 +36,24 @@ class Verdict:
 def derive_cluster_verdict(
     members: Sequence[ClusterMemberData], findings: Sequence[Finding]
 ) -> Verdict:
-    """Derive the cluster's verdict from the worst finding. The reason names the findings that are
-    more than warnings.
+    """Return the cluster's overall status (OK, DEGRADED or DOWN), according to the most severe
+    health problem.
+
+    The reason lists the problems that are worse than warnings, or the number of members that are up
+    if there are none.
     """
     quorum = Quorum(members)
     faults = [found for found in findings if found.severity != "warning"]
     if not faults:
         return Verdict(status=OK, reason=str(quorum))
     worst = [found for found in faults if found.severity == "down"]
-    # Without a leader, name only the worst findings, since the others are consequences or out of
-    # date.
+    # If the cluster has no leader, name only the problems of severity "down". Lesser problems are
+    # then mere consequences, or are based on outdated information.
     named = faults if quorum.has_leader else worst
     merged = merge_identical_problems(named)
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
-    # Several problems may leave the cluster without a spare voter. Say so only once, after the last
-    # of them.
+    # Several problems may each mean that one more failure would stop the cluster. Insert that
+    # warning only once, after the last of those problems.
     causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]
     if causes:
         reasons.insert(max(causes) + 1, NO_FAULT_TOLERANCE_TEXT)

@@ -30,9 +30,11 @@ _ZERO_IPV4_PATTERN = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
 
 
 def is_valid_host(host: str) -> bool:
-    """Return whether `host` is a name that a resolver can be asked for.
+    """Return whether `host` is a syntactically valid host name or address, which can be passed to a
+    DNS lookup.
 
-    This check is not part of parsing, because the log may already hold an impossible name.
+    `Address.parse` does not make this check, because it must still read invalid names that are
+    already stored in the Raft log.
     """
     try:
         encoded = host.encode("idna")

@@ -38,7 +38,9 @@ _DatabaseAndTable = tuple[str, str | None]
 
 @dataclass(frozen=True, slots=True)
 class Pattern:
-    """One item of a list. `text` begins with `!` if the pattern excludes its tables."""
+    """One item of a table list, such as `shop.order_*`. `text` is the item as written, and begins
+    with `!` if the item excludes the tables that it matches.
+    """
 
     text: str
     db: NamePattern
@@ -99,11 +101,12 @@ class _PatternIndex:
         ]
 
     def including(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that select the table by its own name, for a replication filter.
+        """Return the patterns that match the table by its own name, for deciding whether a filtered
+        replica gets the table.
 
-        gh-ost and pt-online-schema-change name their copies like `_t_new`. `*_new` is not meant to
-        match those copies, whose rows it would expose. So a copy matches by its own name only if
-        the pattern spells out the leading underscore.
+        gh-ost and pt-online-schema-change give their temporary copies names like `_t_new`. A
+        pattern such as `*_new` must not expose those copies' rows. So a copy matches only a pattern
+        that spells out the leading underscore, or `DB.*`.
         """
         found = self.matching(db, table)
         if found and (is_schema_change_copy(table) or _GHOST_HELPER_TABLE_REGEX.fullmatch(table)):
@@ -113,8 +116,10 @@ class _PatternIndex:
         return found
 
     def patterns_excluding(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that match the table, or its original if the table may be a copy made
-        by an online schema change.
+        """Return the patterns that match the table, for use as exclusions.
+
+        If the table may be a temporary table of gh-ost or pt-online-schema-change, the patterns
+        that match the original table are included too.
         """
         if not self.patterns:
             return []
@@ -142,8 +147,9 @@ class TablePatterns:
     _included: _PatternIndex = field(compare=False, repr=False)
     _excluded: _PatternIndex = field(compare=False, repr=False)
     _unquoted_included: _PatternIndex = field(compare=False, repr=False)
-    """The inclusions without backticks, in lower case, to detect names typed in the wrong case.
-    Backticks say that the case is intended.
+    """Lower-case copies of the inclusion patterns, used to detect a table name that the user typed
+    in the wrong case. Patterns with backticks are left out, because backticks mark the case as
+    intended.
     """
     _unquoted_excluded: _PatternIndex = field(compare=False, repr=False)
     _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
@@ -162,9 +168,10 @@ class TablePatterns:
 
     @classmethod
     def of(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
-        """Build a list from single patterns.
+        """Build a table list from individual patterns such as `shop.*` and `!shop.drafts`. Raises
+        ValueError if a pattern is invalid.
 
-        `ignore_case` is for a source with `lower_case_table_names`.
+        Set `ignore_case` if the source server uses `lower_case_table_names`.
         """
         found = {each.text: each for each in (_parse_table_pattern(text.strip()) for text in texts)}
         if not found:
@@ -194,19 +201,25 @@ class TablePatterns:
 
     @property
     def inclusions(self) -> tuple[Pattern, ...]:
-        """The patterns without `!`; their names are in lower case if case is ignored."""
+        """The patterns that include tables in the list, which are those without `!`. With
+        `ignore_case`, their names are in lower case.
+        """
         return self._included.patterns
 
     @property
     def exclusions(self) -> tuple[Pattern, ...]:
-        """The patterns with `!`; their names are in lower case if case is ignored."""
+        """The patterns that exclude tables from the list, which are those that begin with `!`. With
+        `ignore_case`, their names are in lower case.
+        """
         return self._excluded.patterns
 
     @property
     def names(self) -> list[_DatabaseAndTable]:
-        """The names in the patterns of the forms `DB.TABLE` and `DB.*`; None is for all tables.
+        """The (database, table) pairs of the inclusion patterns `DB.TABLE` and `DB.*`, with None as
+        the table for `DB.*`.
 
-        These describe the whole list only if `has_wildcards_or_exclusions` is false for it.
+        Other patterns are left out, so the pairs describe the whole list only if
+        `has_wildcards_or_exclusions` is false.
         """
         return [key for pattern in self.inclusions if (key := pattern.key)]
 
@@ -218,16 +231,17 @@ class TablePatterns:
         return found[0].text if found and not self.excludes(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
-        """Return whether the table is in the list, or is an online schema change's copy of one.
+        """Return whether the table is in the list, or is the temporary copy that gh-ost or
+        pt-online-schema-change has made of a listed table.
 
-        The copy replaces the table in the end, so a reader needs the copy's rows too. For the same
+        Such a copy finally replaces the table, so a replica needs its rows too. For the same
         reason, the copy of an excluded table never matches.
         """
         return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[0]
 
     def excludes(self, db: str, table: str) -> bool:
-        """Return whether a pattern with `!` matches the table, or the table that it is a copy
-        of.
+        """Return whether an exclusion pattern (`!`) matches the table. For a temporary table of an
+        online schema change, the original table's name counts too.
         """
         return bool(self._excluded.patterns_excluding(self._fold_case(db), self._fold_case(table)))
 
@@ -264,7 +278,9 @@ class TablePatterns:
         return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[1]
 
     def unmatched(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
-        """Return the patterns without `!` that bring none of these tables into the list."""
+        """Return the inclusion patterns that match none of `tables`, which usually indicates a
+        typo. Tables that an exclusion removes do not count as matches.
+        """
         return self._patterns_without_match(
             self._included, (it for it in tables if not self.excludes(*it))
         )
@@ -274,9 +290,11 @@ class TablePatterns:
         return self._patterns_without_match(self._excluded, tables)
 
     def patterns_extended_by(self, more: Sequence[str]) -> list[str]:
-        """Return this list's patterns with the single-table patterns `more` added.
+        """Return this list's pattern texts, extended by `more`, whose patterns each name a single
+        table.
 
-        An exclusion always wins, so the exclusions of the added tables are left out.
+        Exclusions (`!`) that match an added table are removed, because they would override the new
+        pattern.
         """
         lifted = {
             (exclusion.db, exclusion.table)
@@ -377,10 +395,11 @@ def _original_table_names(table: str) -> list[str]:
 
 
 def _starts_of_long_originals(table: str) -> list[str]:
-    """Return the possible starts of the original's name, if `table` is a copy's truncated name.
+    """Return the possible prefixes of the original table's name, if `table` may be the truncated
+    name of an online schema change's temporary table.
 
-    Both tools cut a copy's name to 64 characters: gh-ost before its suffix, and
-    pt-online-schema-change at the end. gh-ost counts bytes.
+    gh-ost and pt-online-schema-change both cut such names to 64 characters: gh-ost before its
+    suffix, and pt-online-schema-change at the end. gh-ost counts bytes.
     """
     lengths = len(table), len(table.encode(errors="replace"))
     if not table.startswith("_") or NAME_CHARACTERS_MAX not in lengths:

@@ -21,9 +21,11 @@ _USER_AT_IPV6_REGEX: Final = re.compile(
 
 
 def has_password(name: str, password: str | None) -> bool:
-    """Return whether `name` seems to end with a password. `password` was given separately.
+    """Return whether the user name `name` seems to have been typed as NAME:PASSWORD. `password` is
+    the password that was given separately, if any.
 
-    Servers allow a colon in a name, so a name that comes with a different password is accepted.
+    MySQL allows a colon in a user name, so such a name is accepted if it comes with a different
+    password.
     """
     return ":" in name and (not password or name.endswith(f":{password}"))
 

@@ -39,7 +39,9 @@ MEMBERS_MAX = 64
 
 
 class ChangeKind(Enum):
-    """What a change does to one member."""
+    """The kind of a change to the cluster's membership: a member is added, promoted to voter,
+    removed, replaced, or given new URLs.
+    """
 
     ADD = "add"
     PROMOTE = "promote"
@@ -63,14 +65,18 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """The members as of `index`, sorted by id, and the ids of all removed members."""
+    """The cluster's membership as of the Raft log index `index`: the current members, sorted by id,
+    and the ids and names of removed members.
+    """
 
     cluster_id: int
     index: int = 0
     members: tuple[Member, ...] = ()
     removed: frozenset[int] = frozenset()
     removed_names: frozenset[str] = frozenset()
-    """Former names of removed members; another member may use one of them now."""
+    """The names of members that were removed from the cluster. Unlike ids, names may be reused, so
+    a current member can have one of these names.
+    """
 
     @classmethod
     def initial(cls, members: Sequence[tuple[str, Sequence[str]]]) -> Self:
@@ -138,7 +144,11 @@ class Cluster:
         return self.require(member_id, what=f"member {name_or_id!r}")
 
     def require(self, member_id: int, *, what: str = "") -> Member:
-        """Return the member with this id, or raise like `find`. `what` names it in the error."""
+        """Return the member with this id. Raises RemovedMemberError if the member was removed, and
+        UnknownMemberError if it never existed.
+
+        `what` is how the error message refers to the member.
+        """
         found = self.get(member_id)
         if found is not None:
             return found
@@ -339,8 +349,8 @@ class Cluster:
             )
 
     def _majority_advice(self, change: MemberChange, voters: set[int], up: set[int]) -> str:
-        """Return advice for a refused membership change if only the added or moved member is down,
-        or else "".
+        """Return the hint for a membership change that was refused for lack of a majority, if the
+        only missing voter is the member being added or moved. Otherwise return "".
         """
         if voters - up != {change.member.id}:
             return ""

@@ -4,7 +4,9 @@ from kingbus.errors import KingbusError
 
 
 class MembershipError(KingbusError):
-    """A change that the present membership does not allow; nothing was changed."""
+    """A requested change to the cluster's membership was refused, and the membership is unchanged.
+    This is the base class of the more specific errors.
+    """
 
 
 class PeerUrlError(MembershipError):
@@ -14,15 +16,19 @@ class PeerUrlError(MembershipError):
 
 
 class MemberNameError(MembershipError):
-    """A name that cannot be used in `initial-cluster`, a command line or a log line."""
+    """A member name is invalid, because it is empty or too long, or has characters that would break
+    `initial-cluster`, a command line or a log line.
+    """
 
 
 class DuplicateMemberError(MembershipError):
-    """The name or the peer URL belongs to another member."""
+    """A member cannot be added or updated, because another member already has the same id, name or
+    peer URL.
+    """
 
 
 class UnknownMemberError(MembershipError):
-    """No member has or had this name or id."""
+    """The cluster has no member with the requested name or id, and has never had one."""
 
 
 class RemovedMemberError(MembershipError):
@@ -34,11 +40,11 @@ class LastVoterError(MembershipError):
 
 
 class NotALearnerError(MembershipError):
-    """Only a learner can be promoted."""
+    """A member cannot be promoted to voter, because it is a voter already and not a learner."""
 
 
 class NotAVoterError(MembershipError):
-    """Only a voter can be replaced."""
+    """A member cannot be replaced by another member, because it is a learner and not a voter."""
 
     hint = "Remove the learner, then add the new member."
 
@@ -50,6 +56,8 @@ class JointConfigurationError(MembershipError):
 
 
 class UnhealthyClusterError(MembershipError):
-    """Too few voters are up to agree to the change, or to continue after it."""
+    """A membership change is refused because too few voters are up for a majority, either now or
+    after the change.
+    """
 
     hint = "Start the members that are down, or remove those that will not come back."

@@ -17,7 +17,8 @@ from kingbus.inputs.values import quote_unless_password
 from kingbus.membership.errors import MemberNameError, PeerUrlError
 from kingbus.pb import command_pb2
 
-# Raft uses 0 for no member and the two highest ids for its storage tasks.
+# No member may get one of these ids. The Raft library uses 0 to mean "no member", and the two
+# highest ids to address messages to its local storage tasks.
 _RESERVED_MEMBER_IDS = frozenset((0, 2**64 - 1, 2**64 - 2))
 # A member's name of this length still fits into a table column and a metric label.
 MEMBER_NAME_LENGTH_MAX = 64

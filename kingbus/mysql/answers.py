@@ -13,7 +13,9 @@ from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 ANSWER_BYTES_MAX: Final = 8 << 20
-"""The size limit of an answer: twice a SHOW VARIABLES with two GTID sets of 100,000 intervals."""
+"""The size limit for one response that kingbus buffers from a MySQL server. It is twice the size of
+a SHOW VARIABLES result that contains two GTID sets of 100,000 intervals each.
+"""
 
 _EOF_PAYLOAD_BYTES: Final = 5
 _SESSION_STATUS_FLAGS: Final = 0x2203
@@ -26,9 +28,11 @@ def encode_query_command(sql: str) -> bytes:
 
 
 class AnswerReader:
-    """Reads one answer of a server, on a connection without DEPRECATE_EOF.
+    """Collects the packets of one response from a MySQL server, such as an OK packet or a result
+    set, and detects where the response ends.
 
-    Set `prepares` for the answer to COM_STMT_PREPARE.
+    The connection must not use CLIENT_DEPRECATE_EOF. Set `prepares` when reading the response to
+    COM_STMT_PREPARE.
     """
 
     def __init__(self, *, prepares: bool = False) -> None:
@@ -38,7 +42,9 @@ class AnswerReader:
         self._lists_left = 0
         self.payloads: list[bytes] = []
         self.status: ServerStatus | None = None
-        """The session's status flags after the answer; None if the answer has none."""
+        """The server status flags from the response's last OK or EOF packet, or None if the
+        response had no such packet.
+        """
 
     def feed(self, data: bytes) -> bool:
         """Add received bytes, and return whether the answer is complete.
@@ -95,9 +101,10 @@ def result_of(payloads: Sequence[bytes]) -> ResultSet | None:
 
 
 def seems_to_end_answer(block: bytes) -> bool:
-    """Guess whether `block` ends an answer: it ends with EOF, or is one short packet.
+    """Guess whether the received bytes `block` finish a MySQL server's response, because they end
+    with an EOF packet or consist of a single first packet.
 
-    This is no proof, because rows may contain any bytes.
+    This is only a guess, because row data may contain the same bytes.
     """
     tail = block[-HEADER_SIZE - _EOF_PAYLOAD_BYTES :]
     if tail.startswith(b"\x05\0\0") and tail.startswith(b"\xfe", HEADER_SIZE):
@@ -106,15 +113,17 @@ def seems_to_end_answer(block: bytes) -> bool:
 
 
 class SentinelQuery:
-    """A query whose answer marks the end of all earlier answers, so that they need not be parsed.
+    """An extra query that is sent after forwarded statements. Its response marks where the earlier
+    responses end, so that those need not be parsed.
 
-    `name` is a word of up to 62 letters and digits that nobody can guess. The answer arrives in the
-    session's `character_set_results`, and so also shows which character set that is.
+    `name` is the result's column name, a word of up to 62 letters and digits that nobody can guess.
+    The response arrives in the session's `character_set_results`, and so also reveals that
+    character set.
     """
 
     _BEFORE_NAMES: Final = 9
-    """The bytes of the answer before the column's names: the packet with the number of columns, and
-    the header of the next packet.
+    """The number of bytes in a result set before the names in its first column definition: the
+    packet with the column count, and the next packet's header.
     """
 
     def __init__(self, name: str) -> None:
@@ -122,11 +131,15 @@ class SentinelQuery:
         self._forms = {_encode_column_names(name, charset) for charset in (UTF8, *WIDE)}
         self._held = b""
         self.answer = b""
-        """The beginning of the marker's own answer, once that has arrived."""
+        """The first bytes of the server's response to the sentinel query itself. Empty until that
+        response has been found in the stream.
+        """
 
     def earlier(self, data: bytes) -> bytes:
-        """Take the next received bytes, and return those that are known to belong to earlier
-        answers.
+        """Process the next bytes from the server, and return the bytes that certainly precede the
+        response to the sentinel query.
+
+        Bytes that could be the start of that response are held back until more data arrives.
         """
         data = self._held + data
         found = max(map(data.find, self._forms))

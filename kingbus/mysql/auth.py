@@ -60,7 +60,8 @@ def make_salt(randomness: bytes) -> bytes:
     return bytes(byte % 127 + 1 for byte in randomness)
 
 
-# Scrambles -------------------------------------------------------------------------------------
+# The following functions check a client's password scramble against the hash that the server
+# stores.
 
 
 def native_digest(password: bytes) -> bytes:
@@ -97,7 +98,8 @@ def check_sha2_fast_scramble(scramble: bytes, salt: bytes, fast_digest: bytes) -
     return hmac.compare_digest(_sha256(stage1), fast_digest)
 
 
-# Full login ------------------------------------------------------------------------------------
+# The following code handles the full authentication of `caching_sha2_password`, in which the client
+# sends its password over TLS or encrypted with RSA.
 
 
 class RsaKey(Protocol):
@@ -165,7 +167,7 @@ def parse_cleartext_password(payload: bytes) -> bytes | None:
     return password
 
 
-# What is stored --------------------------------------------------------------------------------
+# The following code defines the hashed form in which passwords are stored.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,10 +193,11 @@ class Verifier:
 
     @classmethod
     def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
-        """Decode a verifier from the log: `sha2` as in that property, and `native` of 20 bytes or
-        none.
+        """Decode the password hashes that the Raft log stores for a user.
 
-        Raises VerifierError, whose message contains neither value.
+        `sha2` is the version byte, salt and scrypt digest. `native` is the 20-byte
+        `mysql_native_password` hash, or empty. Raises VerifierError, whose message contains neither
+        value.
         """
         if sha2[:1] != _VERIFIER_FORMAT_VERSION:
             raise VerifierError("the stored verifier of a password has an unknown version")
@@ -249,7 +252,9 @@ class Account:
 
     @property
     def current_and_retained(self) -> "tuple[Account, ...]":
-        """This account, followed by the account with the retained previous password, if any."""
+        """The account variants that a login is checked against: first with the current password,
+        then with the old password if RETAIN CURRENT PASSWORD has kept it valid.
+        """
         return (self,) if self.retained is None else (self, self.retained)
 
     @property

@@ -18,15 +18,16 @@ from kingbus.mysql.messages import decode_utf8_lossy
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 QUERY_ATTRIBUTES_MAX = 256
-"""The most attributes of one query; clients send none or a few. The limit is checked before the
-null bitmap is read, whose size depends on the count.
+"""The most query attributes that a client may send with one COM_QUERY; real clients send none or a
+few. The count is checked before reading the NULL bitmap, whose size depends on it.
 """
 
 
 GTID_SERVERS_MAX = 4096
-"""The most servers and tags in a dump command's GTID set, which has an entry for each server that
-ever wrote, and for each tag. An entry costs far more than an interval, so intervals are not
-limited.
+"""The most source UUIDs and tags that the GTID set in a COM_BINLOG_DUMP_GTID may contain.
+
+The number of intervals is not limited, because an interval is far cheaper to process than a UUID or
+tag.
 """
 
 _GTID_SERVER_ENTRY_BYTES = 24
@@ -75,7 +76,7 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Quit:
-    """COM_QUIT: the client closes."""
+    """The COM_QUIT command, with which a client announces that it is closing the connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,9 +282,11 @@ def _decode_binlog_dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
 
 
 def _count_gtid_servers(gtid_set: bytes) -> int:
-    """Return the number of servers and tags in an encoded GTID set, capped by the set's length.
+    """Return the number of UUIDs and tags that a binary GTID set declares, capped by the number of
+    entries that fit into the set's length.
 
-    The number has 8 bytes. In the form with tags it has 6, between two bytes that mark that form.
+    The count normally fills the first 8 bytes. In the format for tagged GTIDs it has 6 bytes,
+    between two bytes that mark that format.
     """
     head = int.from_bytes(gtid_set[:8], "little")
     count = (head >> 8) & 0xFFFF_FFFF_FFFF if head >> 56 else head

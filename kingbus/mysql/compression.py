@@ -26,7 +26,9 @@ COMPRESS_BYTES_MIN: Final = 50
 """Data shorter than this is sent uncompressed, like the server's MIN_COMPRESS_LENGTH."""
 
 UNCOMPRESSED_FRAME_BYTES: Final = 256 << 10
-"""Plain bytes per frame: about half a millisecond of work. Larger frames do not compress better."""
+"""The number of uncompressed bytes that go into one frame of MySQL's compressed protocol.
+Compressing this much takes about half a millisecond, and larger frames do not compress better.
+"""
 
 ZSTD_LEVEL_DEFAULT: Final = 3
 ZSTD_LEVEL_MAX: Final = 9
@@ -162,7 +164,9 @@ class FrameReader:
 
     @property
     def next_sequence(self) -> int:
-        """The sequence number after that of the last frame, with which an answer begins."""
+        """The sequence number for the first compressed frame of the reply, which is one more than
+        that of the last frame received.
+        """
         return self._next
 
     def feed(self, data: BytesLike) -> None:

@@ -92,14 +92,19 @@ SERVER_CAPABILITIES = (
     | Capability.COMPRESS
     | Capability.ZSTD_COMPRESSION_ALGORITHM
 )
-"""The capabilities that are offered. SSL is only added if a certificate is configured, because
-PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only if they are told
-to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
+"""The capability flags that the relay offers to MySQL clients in its handshake.
+
+SSL is added only if a certificate is configured, because PyMySQL and mariadb-binlog use TLS
+whenever it is offered. Compression is used only by clients that are told to. MULTI_STATEMENTS is
+not offered, and neither is SESSION_TRACK, which changes the format of OK packets.
+"""
 
 FORMAT_CHANGING_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
-"""The capabilities that change the format of commands and answers, and that some sources lack. The
-greeting is sent before the user is known, so they are not offered while any user's queries are
-forwarded to the source.
+"""The capability flags that change the packet format of queries and results, and that older source
+servers lack.
+
+They are offered to no client while any user's queries are forwarded to the source, because the
+handshake is sent before the user is known.
 """
 
 SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
@@ -134,7 +139,7 @@ class Command(IntEnum):
 
 
 class DumpFlag(IntFlag):
-    """Flags of the two dump commands."""
+    """The flags that a replica sends in COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID."""
 
     NON_BLOCK = 0x0001
     USE_HEARTBEAT_EVENT_V2 = 0x0002
@@ -155,7 +160,9 @@ class ServerStatus(IntFlag):
 
 
 class ColumnType(IntEnum):
-    """Column types of result sets, as far as they are used."""
+    """The MySQL protocol's type codes for result set columns. Only the types that the relay itself
+    sends are listed.
+    """
 
     LONG = 0x03
     NULL = 0x06
@@ -174,7 +181,7 @@ class ColumnType(IntEnum):
 
 
 class ColumnFlag(IntFlag):
-    """Column definition flags."""
+    """The flags in the column definition of a MySQL result set, such as NOT NULL and UNSIGNED."""
 
     NOT_NULL = 0x0001
     UNSIGNED = 0x0020

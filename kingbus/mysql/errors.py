@@ -16,7 +16,9 @@ bytes.
 
 
 class DumpStopReason(Enum):
-    """Why error 1236 stops a dump. Clients see only its text."""
+    """The internal reason why a replica's binlog stream was stopped with error 1236. The replica
+    itself receives only the error's text.
+    """
 
     PURGED = auto()
     PURGED_MEANWHILE = auto()
@@ -53,7 +55,9 @@ class ProtocolError(MySQLError):
 
 
 class BadHandshakeError(ProtocolError):
-    """The response to the greeting is malformed."""
+    """MySQL error 1043: the client's handshake response, its first packet after the server's
+    greeting, is malformed.
+    """
 
     def __init__(self, detail: str) -> None:
         super().__init__(1043, "08S01", f"Bad handshake: {detail}")
@@ -107,7 +111,7 @@ class PacketsOutOfOrderError(ProtocolError):
         )
 
 
-# Connection and access -------------------------------------------------------------------------
+# The following functions build the errors about connections, logins and privileges.
 
 
 def too_many_connections() -> MySQLError:
@@ -200,7 +204,7 @@ def internal_error(message: str) -> MySQLError:
     return MySQLError(1105, "HY000", message)
 
 
-# Statements ------------------------------------------------------------------------------------
+# The following functions build the errors with which SQL statements and commands are refused.
 
 
 def unknown_command() -> MySQLError:
@@ -499,7 +503,7 @@ def malformed_gtid_set(text: str) -> MySQLError:
     return MySQLError(1772, "HY000", f"Malformed GTID set specification '{text[:200]}'.")
 
 
-# Binlog dump -----------------------------------------------------------------------------------
+# The following functions build the errors that refuse or end a replica's binlog stream.
 
 
 def malformed_gtid_encoding() -> MySQLError:
@@ -617,8 +621,9 @@ def replica_ahead_retry_error() -> MySQLError:
 
 
 def replica_diverged_error(what: str) -> MySQLError:
-    """Build error 1236: the transactions that a replica waited for differ from those that it
-    has.
+    """Build error 1236 for a replica that was ahead of the relay, when the relay then received
+    different transactions under the replica's GTIDs or position. `what` names those GTIDs or that
+    position.
     """
     shown = (
         what
@@ -633,8 +638,10 @@ def replica_diverged_error(what: str) -> MySQLError:
 
 
 def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
-    """Build error 1236: a connector's position may be in a file that was lost with the first
-    source.
+    """Build error 1236 for a CDC connector whose binlog file name is ambiguous after a failover.
+
+    The name may mean a file of the first source that never reached the relay, or the new source's
+    file that is now served as `rising_name`.
     """
     return fatal_dump_error(
         f"'{name}' of the first source never reached the relay: take a new snapshot. If the "

@@ -16,7 +16,9 @@ each with 100,000 GTID intervals (1.6 MB).
 
 
 def text_memory_size(text: str) -> int:
-    """Return a text's size in memory. A single 4-byte character makes all characters that long."""
+    """Return how many bytes a string occupies in memory. This can be four times its length, because
+    Python stores every character at the width of the string's widest character.
+    """
     return len(text) if text.isascii() else sys.getsizeof(text)
 
 
@@ -49,7 +51,9 @@ SHARED_CLIENT_MEMORY: Final = ClientMemory()
 
 
 class Share:
-    """The memory that one client uses for one purpose. It is released when the share is deleted."""
+    """One client's reservation in the memory limit that all clients share, for example for its
+    unsent response. The reserved bytes are released when this object is garbage collected.
+    """
 
     __slots__ = ("_memory", "held")
 

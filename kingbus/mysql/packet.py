@@ -96,7 +96,9 @@ class PacketReader:
         return None
 
     def take_unread_bytes(self) -> bytes:
-        """Take all bytes that were not read as a packet."""
+        """Remove and return the received bytes that have not been parsed as packets, for example
+        the start of a TLS handshake.
+        """
         unread = bytes(self._buffer)
         self._buffer.clear()
         return unread

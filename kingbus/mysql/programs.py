@@ -34,8 +34,8 @@ def _program_name(attributes: Mapping[str, str]) -> str:
 
 
 def is_command_line_client(attributes: Mapping[str, str]) -> bool:
-    """Return whether the program is a command line client, which lists databases to complete
-    names.
+    """Return whether the connection attributes name an interactive client such as `mysql`. Such
+    clients list the databases on their own, for tab completion.
     """
     return _program_name(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
 
@@ -57,9 +57,11 @@ def replica_identifier(attributes: Mapping[str, str], host: str) -> str:
 
 
 def percona_toolkit_process_id(attributes: Mapping[str, str]) -> str:
-    """Identify a process of Percona Toolkit among those of its host; "" for any other client.
+    """Return the program name and process id if the client is a Percona Toolkit tool, so that
+    connections of one run can be recognized. Return "" for any other client.
 
-    Perl's driver sends the script's path as the program's name.
+    The tools are recognized because Perl's MySQL driver sends the script's path as the
+    `program_name` attribute.
     """
     program, pid = _program_name(attributes), attributes.get("_pid", "")
     return f"{program} {pid}" if program.startswith("pt-") and pid else ""

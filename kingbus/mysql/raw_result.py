@@ -1,7 +1,9 @@
-"""A server's result set, taken apart so that some of its texts can be replaced.
+"""Parses a result set from the source server just enough to replace some values, such as binlog
+file names, before it is passed on to a client.
 
-Everything else is put together again byte for byte, so types, character sets and warnings stay the
-server's. Texts in UTF-16 or UTF-32 are UTF-8 in between. For connections without DEPRECATE_EOF.
+Everything else is reassembled byte for byte, so types, character sets and warnings are unchanged.
+UTF-16 and UTF-32 values are converted to UTF-8 while they are edited. The connection must not use
+CLIENT_DEPRECATE_EOF.
 """
 
 from collections.abc import Sequence
@@ -50,7 +52,9 @@ class RawColumn:
 
     @property
     def charset(self) -> Charset:
-        """The character set that a column of text declares."""
+        """The character set that this column's definition declares for its text values. An unknown
+        collation counts as the character set of the column's names.
+        """
         collation = int.from_bytes(self.fields[_COLLATION_SLICE], "little")
         return CHARSET_BY_COLLATION.get(collation, self.wide or UTF8)
 
@@ -58,7 +62,9 @@ class RawColumn:
         return self.names[at].decode((self.wide or UTF8).codec, "replace")
 
     def sent(self, cell: bytes | None) -> bytes | None:
-        """Convert a value back to the character set in which it came."""
+        """Convert a value of this column from UTF-8 back to the UTF-16 or UTF-32 in which the
+        server sent it. Other values are returned unchanged.
+        """
         if cell and self.wide and self.has_wide_values:
             return self.wide.encode(decode_utf8_lossy(cell))
         return cell
@@ -84,9 +90,11 @@ class RawColumn:
 
 @dataclass(slots=True)
 class RawResult:
-    """A result set whose values are kept as bytes.
+    """A MySQL server's result set whose values are kept as undecoded bytes, so that it can be
+    edited and encoded again.
 
-    `binary` is for prepared statements; `ends` are the EOF packets after columns and rows.
+    `binary` is true for the binary row format of prepared statements. `ends` holds the two EOF
+    packets that follow the columns and the rows.
     """
 
     columns: list[RawColumn]
@@ -146,9 +154,11 @@ class RawResult:
 
 
 def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
-    """Convert column `at` to UTF-8; returns False if its values are not encoded in `wide`.
+    """Convert the values in column `at` of `rows` from the character set `wide` to UTF-8, in place.
+    Return False, and change nothing, if the values are not really in that character set.
 
-    The definition does not tell: servers declare file names as UTF-16, and send them unconverted.
+    The column definition cannot be trusted: servers declare binlog file names as UTF-16, but send
+    them unconverted.
     """
     filled = [(row, cell) for row in rows if (cell := row[at])]
     if filled and not any(b"\0" in cell for _, cell in filled):

@@ -44,8 +44,8 @@ _UNCONVERTED_CHARSET_NAMES: Final = (
     "gb18030 gb2312 gbk geostd8 greek hebrew hp8 keybcs2 koi8r koi8u latin2 latin5 latin7 macce "
     "macroman sjis swe7 tis620 ujis utf8 utf8mb3"
 )
-"""The character sets to which results are not converted. A client that asks for one gets UTF-8, in
-columns that say so.
+"""The MySQL character sets that the relay accepts in `character_set_results` but does not convert
+to. Such clients get UTF-8, and the column definitions declare UTF-8.
 """
 KNOWN_CHARSET_NAMES: Final = frozenset((*CHARSET_BY_NAME, *_UNCONVERTED_CHARSET_NAMES.split()))
 COLUMN_CATALOG_NAME: Final = "def"

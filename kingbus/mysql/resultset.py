@@ -45,18 +45,18 @@ _DISPLAY_WIDTHS = {
 """The display width of numbers and times, as servers report it."""
 
 Value = str | int | Decimal | None
-"""The value of one cell in a result set. None stands for NULL, which crashes a replica that expects
-a value.
+"""The value of one cell in a result set, with None for SQL NULL. Use None with care: a replica
+crashes on a NULL where it expects a value.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """A column.
+    """The definition of one column in a result set that the relay sends to a MySQL client.
 
-    `length` is in bytes and only used for text. `flags` are those besides BINARY, which all numbers
-    and times have. Servers send the values of an `is_verbatim` column, such as the names of
-    binlog files, without converting them to the character set of results.
+    `length` is in bytes and only used for text. `flags` need not include BINARY, which is added for
+    all numbers and times. The values of an `is_verbatim` column, such as binlog file names, are not
+    converted to `character_set_results`, as in MySQL.
     """
 
     name: str

@@ -99,14 +99,16 @@ PAUSED: Final = Wait.PAUSED
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Send:
-    """Bytes to send to the client now."""
+    """A protocol event that tells the caller to send `data` to the MySQL client immediately."""
 
     data: bytes = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsRequested:
-    """The client wants TLS: start it with `unread` as the first bytes, then call `tls_started`."""
+    """A protocol event: the client has asked to switch to TLS. The caller performs the TLS
+    handshake, whose first bytes are in `unread`, and then calls `tls_started`.
+    """
 
     unread: bytes = field(repr=False)
 
@@ -224,10 +226,14 @@ class ServerConnection:
         self.status = ServerStatus.AUTOCOMMIT
         """The status flags of OK and EOF packets; the caller updates them."""
 
-    # Input -------------------------------------------------------------------------------------
+    # The following methods turn the bytes received from the client into protocol events.
 
     def receive_data(self, data: bytes | bytearray | memoryview) -> None:
-        """Add received bytes. During a dump without `read_input` they are ignored."""
+        """Buffer bytes received from the client, for `next_event` to parse.
+
+        During a binlog dump, the bytes are discarded unless `begin_dump` was called with
+        `read_input`.
+        """
         if self.phase is Phase.DUMP and not self._read_dump_input:
             return
         self._reader.feed(data)
@@ -238,9 +244,11 @@ class ServerConnection:
         return self._reader.has_partial_packet
 
     def next_event(self) -> Event | Wait:
-        """Return the next event, NEED_DATA, or PAUSED while the caller owes an answer.
+        """Parse the buffered input and return the next protocol event, such as a login request or a
+        command.
 
-        After a ProtocolError only `send_error` may follow.
+        Return NEED_DATA if more bytes are needed, or PAUSED while the caller has not answered the
+        previous event. After a ProtocolError, only `send_error` may be called.
         """
         if self._events:
             return self._events.pop(0)
@@ -250,7 +258,8 @@ class ServerConnection:
             return PAUSED
         try:
             packet = self._reader.next_packet()
-            # Count the buffered input, which also releases the last answer's memory.
+            # Set this connection's share of the client memory limit to the size of the buffered
+            # input. This also releases the bytes counted for the previous response.
             self._share.hold(self._reader.buffered)
             if packet is None:
                 return NEED_DATA
@@ -302,7 +311,7 @@ class ServerConnection:
         command, self._last_command = self._last_command, b""
         return command
 
-    # Login -------------------------------------------------------------------------------------
+    # The following methods perform the handshake and the authentication.
 
     def greeting(self) -> bytes:
         """Return the greeting, the first packet of the connection."""
@@ -401,8 +410,9 @@ class ServerConnection:
                 self._fast_path = True
                 self._finish_authentication(accepted=True)
                 return
-        # The exchange is the same for a wrong password, an unknown user, and a user without a
-        # digest.
+        # Fast authentication failed, so ask for the full password. A wrong password, an unknown
+        # user and a missing cached digest all get this reply, so that clients cannot probe for user
+        # names.
         request = encode_auth_more_data(_PERFORM_FULL_AUTHENTICATION)
         self._send_auth_packet(request, then=Phase.FULL_AUTH)
 
@@ -425,7 +435,9 @@ class ServerConnection:
         self._events.append(CheckPassword(password=password))
 
     def password_checked(self, *, matches: bool) -> None:
-        """Continue the login with the result of a CheckPassword event."""
+        """Continue the login after the caller has handled a CheckPassword event. `matches` says
+        whether the client's password matched the stored hash.
+        """
         self._assert_phase(Phase.CHECK_PASSWORD)
         assert self._account is not None
         self._finish_authentication(accepted=matches and self._account.verifier is not None)
@@ -461,7 +473,11 @@ class ServerConnection:
         return codec(algorithm, zstd_level=self._response.zstd_level or ZSTD_LEVEL_DEFAULT)
 
     def accept_login(self) -> bytes:
-        """Complete the login. Commands follow, in compressed frames if there is `compression`."""
+        """Return the packets that tell the client that its login has succeeded, and start accepting
+        commands.
+
+        If `compression` returns a codec, all later packets use the compressed protocol.
+        """
         self._assert_phase(Phase.VERDICT)
         data = b""
         if self._fast_path:
@@ -473,8 +489,10 @@ class ServerConnection:
         return data
 
     def _certificate_proof(self) -> str:
-        """Return the certificate proof as MariaDB 11.4 and later send it, or "" if there can be
-        none.
+        """Return the hash with which a MariaDB 11.4 or later client verifies the server's TLS
+        certificate by means of its own password.
+
+        Return "" if the login did not use both TLS and `mysql_native_password`.
         """
         account = self._account
         if not self._fingerprint or self._plugin != MYSQL_NATIVE_PASSWORD:
@@ -486,7 +504,7 @@ class ServerConnection:
             account.verifier.native, self._greeting.salt, self._fingerprint
         )
 
-    # Answers -----------------------------------------------------------------------------------
+    # The following methods encode the responses to a client's commands.
 
     def send_ok(self, *, affected_rows: int = 0, warnings: int = 0, info: str = "") -> bytes:
         """Return the bytes of an OK answer. `warnings` says how many rows SHOW WARNINGS would
@@ -551,7 +569,7 @@ class ServerConnection:
         self.phase = Phase.COMMAND
         return b"".join(map(self._frame_payload, payloads))
 
-    # Binlog dump -------------------------------------------------------------------------------
+    # The following methods handle the binlog dump, in which the server streams events to a replica.
 
     def begin_dump(self, command: BinlogDump | BinlogDumpGtid, *, read_input: bool = False) -> None:
         """Start the stream of events after a dump command.
@@ -575,7 +593,9 @@ class ServerConnection:
         return self._sequence
 
     def continue_at_sequence_id(self, sequence: int) -> None:
-        """Set the number of the next packet after others were sent without this object."""
+        """Set the sequence id of the next packet, after the caller has sent binlog event packets
+        directly to the socket.
+        """
         self._assert_phase(Phase.DUMP)
         self._sequence = sequence & 0xFF
 
@@ -585,8 +605,6 @@ class ServerConnection:
         data = self._frame_payload(encode_eof(self.status))
         self.phase = Phase.CLOSED
         return data
-
-    # Helpers -----------------------------------------------------------------------------------
 
     def _send_auth_packet(
         self, payload: bytes, *, then: Literal[Phase.AUTH_SWITCH, Phase.FULL_AUTH]

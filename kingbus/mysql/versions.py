@@ -38,7 +38,9 @@ class Version:
         return not self.is_mariadb and () < self.numbers < release
 
     def is_mariadb_or_before(self, *release: int) -> bool:
-        """Return whether the server is known to lack what MySQL introduced with this release."""
+        """Return whether the server is MariaDB, or is MySQL older than `release`. Use this to
+        detect servers that lack a feature which MySQL added in that release.
+        """
         return self.is_mariadb or self.is_mysql_before(*release)
 
 

@@ -19,7 +19,9 @@ from kingbus.problems import Problem
 _log = log.get_logger("ports")
 
 CONCURRENT_REFUSALS_MAX = 64
-"""At most this many clients at a time get an error message; others are just disconnected."""
+"""When a port is full, at most this many refused clients at a time are sent a "too many
+connections" error. Further clients are disconnected without a message.
+"""
 REFUSAL_SECONDS_MAX = 2.0
 ACCEPT_RETRY_SECONDS = 0.1
 """Pause after a failed accept, so that the loop does not spin while no file can be opened."""
@@ -53,7 +55,11 @@ class Limits:
 
 @dataclass(slots=True, eq=False)
 class Slot:
-    """One admitted connection. Its server marks when it is idle, and when the client logs in."""
+    """One accepted connection that counts towards a port's connection limits.
+
+    The code that serves the connection reports when it is idle and when the client has logged in,
+    so that idle anonymous connections can be closed when the port is full.
+    """
 
     limiter: "ConnectionLimiter"
     address: str
@@ -82,7 +88,9 @@ RefusalHandler = Callable[[trio.SocketStream], Awaitable[None]]
 
 @dataclass(slots=True, eq=False)
 class SharedLimits:
-    """Limits for the connections of several limiters together."""
+    """Connection limits that apply to the sum of the connections of several ports, in addition to
+    each port's own limits.
+    """
 
     limits: Limits
     limiters: list["ConnectionLimiter"] = field(default_factory=list)
@@ -210,7 +218,11 @@ class ConnectionLimiter:
         refuse: RefusalHandler,
         nursery: trio.Nursery,
     ) -> None:
-        """Accept until cancelled, then close the listeners. Connections run in `nursery`."""
+        """Accept connections on `listeners` until cancelled, and then close the listeners.
+
+        Each admitted connection runs `handler` as a task of `nursery`. A connection over the limit
+        is passed to `refuse` instead.
+        """
         async with trio.open_nursery() as accepting:
             for listener in listeners:
                 accepting.start_soon(self._accept_connections, listener, handler, refuse, nursery)

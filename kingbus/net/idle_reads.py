@@ -1,8 +1,10 @@
-"""Reads a few busy sockets while trio has nothing to do, without waking their tasks.
+"""Reads latency-critical sockets directly from trio's idle loop, without waking the tasks that wait
+for them.
 
-Waking a task takes some seventy calls, more than most messages of the steady path. A task that
-waits with `wait_readable` also leaves a function to be called in its place. It still waits in trio,
-so cancellation, closing and a busy loop work as always. See decisions/0044-the-steady-path.md.
+Waking a trio task takes about seventy function calls, which is more than handling a typical small
+transaction. So a task that waits with `wait_readable` registers a callback that does the read in
+its place. The task still waits in trio, so cancellation, closing and a busy event loop work as
+usual. See decisions/0044-the-steady-path.md.
 """
 
 import contextlib
@@ -18,8 +20,8 @@ from typing import Final
 import trio
 
 CONSECUTIVE_READS_MAX: Final = 32
-"""The most reads in a row before trio's own loop runs. While these sockets stay readable, trio's
-other sockets are not served.
+"""The most socket reads that `IdleClock` performs in a row before it returns to trio's event loop.
+Without this limit, busy sockets would starve all of trio's other sockets.
 """
 _SLEEP_SECONDS_MAX: Final = 3600.0
 
@@ -33,10 +35,12 @@ class _IdleReader:
 
 
 class IdleClock(trio.abc.Clock, trio.abc.Instrument):
-    """A trio clock that sleeps in trio's place, and meanwhile reads the registered sockets.
+    """A trio clock that takes over the event loop's idle wait, so that it can read registered
+    sockets without waking their tasks.
 
-    Create one clock just before each `trio.run`. trio asks its clock how long to sleep exactly when
-    no task can run. The instrument `watch` is notified of these sleeps like of trio's own.
+    This works because trio asks its clock how long to sleep exactly when no task can run. Create
+    one clock just before each `trio.run`. The instrument `watch` is notified of these waits as if
+    they were trio's own.
     """
 
     def __init__(self, watch: trio.abc.Instrument) -> None:
@@ -49,7 +53,9 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         self._foreign = _list_epoll_descriptors()
         self._has_task = False
         self.is_usable = False
-        """Whether trio's epoll descriptor was found. Without it, trio sleeps by itself."""
+        """Whether this clock has found trio's epoll descriptor, which it needs in order to wait in
+        trio's place. If not, sockets are read through trio's ordinary wait.
+        """
 
     def start_clock(self) -> None:
         own = _list_epoll_descriptors() - self._foreign
@@ -93,10 +99,10 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         return 0
 
     async def wait_readable(self, descriptor: int, read: Callable[[], bool]) -> bool:
-        """Wait until a socket is readable, and return True.
+        """Wait until the socket `descriptor` is readable, and return True.
 
-        While the event loop is idle, `read` is called instead of waking the task. Returns False
-        once `read` has returned False.
+        While the event loop is idle, the callback `read` handles incoming data and the waiting task
+        is not woken. If that callback returns False, the wait ends and returns False.
         """
         if descriptor in self._readers:
             # Use trio's ordinary wait, because this descriptor number is still registered for a

@@ -1,12 +1,14 @@
-"""Open files: the limit of this process, and how many of them each port may use.
+"""Reads this process's limit of open files, and derives from it how many connections each listening
+port may accept.
 
-The log has priority: it must always be able to open its next segment. This module must not depend
-on how a port enforces its limits.
+Some files are reserved, so that the Raft log can always open its next segment file. This module
+must not depend on how a port enforces its limits.
 
-With 16,384 files, replicas get 4096 connections, and the peer port and the admin API 1024 each.
-From 22,100 files on, the named channels together get another 4096; below that they share the
-default channel's. One client address can use three quarters of a port's connections. On a full
-port, a new client replaces the one that has been silent longest without logging in, or is refused.
+With a limit of 16,384 files, replicas get 4096 connections, and the peer port and the admin API get
+1024 each. From 22,100 files on, the named replication channels together get another 4096; below
+that they share the default channel's connections. One client address can use three quarters of a
+port's connections. On a full port, a new client replaces the connection that has been silent
+longest without logging in, or is refused.
 """
 
 import resource
@@ -23,7 +25,9 @@ log, and the rest for connections to peers, source and archive.
 """
 
 REPLICA_CONNECTIONS_MAX = 4096
-"""The most replica connections: four times the largest known setup. Each needs about 100 KiB."""
+"""The maximum number of replica connections, four times that of the largest known installation.
+Each connection needs about 100 KiB of memory.
+"""
 # The peer port accepts this many connections, far more than the largest cluster of 64 members
 # needs.
 PEER_CONNECTIONS_MAX = 1024
@@ -36,9 +40,11 @@ class PortLimits:
     """The connection limits of each port, derived from the process's limit of open files."""
 
     replicas: Limits
-    """The limits for the default channel's replicas, and again for all named channels together."""
+    """The connection limits for replicas of the default replication channel. The replicas of all
+    named channels together get a second allowance of the same size.
+    """
     all_replicas: Limits
-    """The limits for the replicas of the default channel and the named channels combined."""
+    """The limits on the total number of replica connections, across all replication channels."""
     peers: Limits
     admin: Limits
     metrics: Limits
@@ -47,7 +53,8 @@ class PortLimits:
     def within(cls, open_files: int) -> Self:
         """Compute the limits for a process that may have `open_files` files open."""
         free = max(open_files - RESERVED_FILES, open_files // 4)
-        # Each replica needs two files: its connection, and the segment that is being sent.
+        # Divide by two, because each connected replica needs two open files: its socket, and the
+        # log segment file from which its events are read.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
             replicas=Limits.of(min(REPLICA_CONNECTIONS_MAX, replicas)),
@@ -64,8 +71,8 @@ class PortLimits:
 
 
 def _http_limits(total: int) -> Limits:
-    """Return the limits of an HTTP port. HTTP has no login, so no connection counts as logged
-    in.
+    """Return the connection limits for an HTTP port that accepts `total` connections. HTTP has no
+    login phase, so all of them may be unauthenticated.
     """
     return Limits(total=total, each_address=max(1, total * 3 // 4), unauthenticated=total)
 

@@ -14,7 +14,9 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 
 LISTEN_BACKLOG = 0xFFFF
-"""Connections that may wait to be accepted; the system lowers it to its own limit."""
+"""The number of connections that may wait to be accepted on a listening socket. The operating
+system lowers the number to its own limit.
+"""
 
 
 class ListenError(KingbusError):
@@ -53,7 +55,7 @@ def bind(address: Address, *, what: str) -> socket.socket:
 
 
 def start_listening(opened: socket.socket, address: Address, *, what: str) -> None:
-    """Let a bound socket accept; it is closed if that fails. Raises ListenError."""
+    """Start listening on a bound socket. If that fails, close the socket and raise ListenError."""
     try:
         opened.listen(LISTEN_BACKLOG)
     except OSError as error:

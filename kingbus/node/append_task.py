@@ -1,13 +1,14 @@
-"""The append task, which performs all writes to the node's log, in the Raft core's order.
+"""The background task that performs all writes to the node's Raft log, in the order in which the
+Raft algorithm requests them.
 
-Waiting messages are combined into one write, and their responses are delivered once the write is
+Waiting requests are combined into one write, and their responses are delivered once the write is
 durable. The same task truncates the log and installs snapshots (`compaction`), so that neither
 happens during a write. On a full disk the task waits for space and delivers nothing. This module
-must not depend on the core, or on who gets the responses.
+must not depend on the Raft core, or on who gets the responses.
 
-While the task is idle, `write_single_entry` writes single entries without it. The task takes over
-if such a write fails, or if other work arrives before a slow write has ended
-(decisions/0044-the-steady-path.md).
+While the task is idle, `write_single_entry` writes single entries directly, which saves a task
+switch. The task takes over if such a write fails, or if other work arrives before a slow write has
+ended (decisions/0044-the-steady-path.md).
 """
 
 import math
@@ -30,14 +31,16 @@ from kingbus.storage.errors import NoRoomError
 from kingbus.storage.log import LogWrite
 
 LOG_IDLE_SECONDS = 1.0
-"""After this many seconds without a write, the Raft log marks its end on disk (`Log.note_idle`)."""
+"""After this many seconds without a write, the Raft log counts as idle. It then records on disk
+that all its entries are durable (`Log.note_idle`), so that later damage to them can be recognized.
+"""
 
 
 _T = TypeVar("_T")
 
 SnapshotInstaller = Callable[[Snapshot, Callable[[], Awaitable[None]]], Awaitable[None]]
-"""A function that installs a snapshot: it replaces log, state and membership. It must call its
-second argument to replace the log.
+"""A function that installs a Raft snapshot, replacing the node's log, state and membership. Its
+second argument is a callback that replaces the log on disk, and must be called.
 """
 
 
@@ -55,10 +58,11 @@ class _LateWrite:
 
 
 class AppendTask:
-    """Writes the entries and hard state from the Raft core to the log, in batches.
+    """A background task that writes Raft entries and the hard state (term, vote and commit index)
+    to the Raft log in batches.
 
-    `recorded` is the hard state that the log already has. `deliver` receives the responses whose
-    writes are durable.
+    `recorded` is the hard state that is already on disk. The callback `deliver` receives the Raft
+    response messages once their writes are durable.
     """
 
     def __init__(
@@ -88,12 +92,15 @@ class AppendTask:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self._late: _LateWrite | None = None
-        # This is true while the task waits for work, even if the writer thread is still busy.
+        # Whether the log-writing task is waiting for new requests. The separate writer thread may
+        # still be busy with a slow write.
         self._is_waiting = False
-        # This holds an error from the callback of a slow write, until the task raises it.
+        # An exception that occurred in the completion callback of a slow log write. A callback
+        # cannot raise to any caller, so the log-writing task raises the exception later.
         self._failure: Exception | None = None
         self._idle_at = math.inf
-        # These are the durations of the fast-path writes since the last Raft tick.
+        # The durations of the single-entry log writes since the last Raft tick, which the next tick
+        # exports as metrics.
         self._steady_seconds: list[float] = []
         # The writing thread sets this to the time at which its current write began.
         self._writing_since: float | None = None
@@ -103,7 +110,9 @@ class AppendTask:
 
     @property
     def writing_seconds(self) -> float:
-        """How long the current write has been running; 0 if there is none."""
+        """For how many seconds the current write to the Raft log has been running; 0 if no write is
+        running.
+        """
         since = self._writing_since
         return 0.0 if since is None else time.perf_counter() - since
 
@@ -125,8 +134,8 @@ class AppendTask:
         if self._is_waiting and not self._work.is_set() and self._has_only_hard_state(message):
             hard_state = HardState(message.term, message.vote, message.commit)
             if (hard_state.term, hard_state.vote) == (self._saved.term, self._saved.vote):
-                # Only the commit index has changed, which is the usual case at a tick. Keep the
-                # index in memory, and let the next write store it.
+                # Skip the disk write, because only the Raft commit index has changed, not the term
+                # or the vote. The next log write stores the new index.
                 self._latest = hard_state
                 if hard_state == self._saved or self._idle_at != math.inf:
                     return
@@ -155,10 +164,12 @@ class AppendTask:
         responses: Callable[[], Sequence[Message]],
         resume: Callable[[], bool],
     ) -> bool:
-        """Write one entry directly while the task `is_idle`, and return whether it is durable.
+        """Write one Raft entry to the log without switching to the log-writing task, which must be
+        idle. Return whether the entry is durable already.
 
-        If the write is still running, `resume` is called when it ends. The `responses` are then
-        delivered, unless `resume` returns True because the steady path has continued by itself.
+        If the write takes too long to wait for, the callback `resume` is called when the write
+        ends. The Raft messages from `responses` are then delivered, unless `resume` returns True to
+        say that the caller has handled the entry itself.
         """
         writer = self._writer
         assert self.is_idle and writer is not None
@@ -175,10 +186,11 @@ class AppendTask:
         return True
 
     def _complete_late_write(self, late: _LateWrite) -> None:
-        """Publish a slow log write that has just ended, and send its responses. If the write failed
-        or other work is waiting, leave that to the append task.
+        """Make the entry of a slow Raft log write visible to readers once the write has ended, and
+        send the Raft responses that waited for the write.
 
-        This is a callback of the event loop, and runs in no task.
+        If the write failed or other requests are queued, the log-writing task does this instead.
+        This method is a callback of the event loop, and runs in no task.
         """
         if late is not self._late or not self._is_waiting or self._work.is_set():
             return
@@ -212,13 +224,15 @@ class AppendTask:
             metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._steady_seconds.clear()
         if self._idle_at == math.inf:
-            # Wake the task, which is waiting without a deadline, so that it picks up the new idle
-            # deadline.
+            # Wake the log-writing task. It is sleeping without a timeout, and would otherwise never
+            # notice the idle deadline that is set below.
             self._wake()
         self._idle_at = trio.current_time() + LOG_IDLE_SECONDS
 
     def recheck_disk_space(self) -> None:
-        """Have the log check for free disk space again, after the current write."""
+        """Ask the log-writing task to check for free disk space again, once its current write has
+        ended.
+        """
         self._rechecks_room = True
         self._wake()
 
@@ -229,7 +243,9 @@ class AppendTask:
         self._wake()
 
     async def run(self) -> None:
-        """Perform queued writes until cancelled. Raises errors of the log and the state machine."""
+        """Write the queued Raft entries to the log until cancelled. Errors of the log and of the
+        state machine are raised.
+        """
         try:
             while True:
                 await self._wait_for_work()
@@ -243,8 +259,8 @@ class AppendTask:
                     await self._write_queued_messages()
                 if self._compaction.is_to_be_cut:
                     await self._retry_on_full_disk(self._compaction.cut)
-                # Check the free disk space here, because a busy follower never reaches the idle
-                # check.
+                # Perform a requested check of free disk space now. The check normally runs when the
+                # Raft log is idle, which never happens on a busy follower.
                 if self._rechecks_room:
                     self._rechecks_room = False
                     await self._flush_when_idle()

@@ -1,7 +1,8 @@
-"""The apply task, which hands committed entries to the state machine, in order and in small groups.
+"""The background task that passes committed Raft entries to the state machine, in order and in
+small groups.
 
 Nothing is applied while the disk is full or a snapshot is being installed (`compaction`), and
-entries that the snapshot covers are never applied. This module must not depend on the Raft core, or
+entries that a snapshot covers are never applied. This module must not depend on the Raft core, or
 on what an entry changes.
 """
 
@@ -22,10 +23,11 @@ about 0.1 ms per entry and a few ms per megabyte.
 
 
 class ApplyTask:
-    """Applies committed entries in groups that are small enough not to block the event loop.
+    """A background task that applies committed Raft entries to the state machine, in groups that
+    are small enough not to block the event loop.
 
-    `apply` applies entries, and `deliver` receives the responses that report them as applied.
-    `weigh` returns the size that an entry counts as.
+    The callback `apply` applies one group. `deliver` receives the Raft messages that report entries
+    as applied. `weigh` returns how many bytes an entry counts towards the size limit of a group.
     """
 
     def __init__(
@@ -54,7 +56,7 @@ class ApplyTask:
         """Whether the task has applied all committed Raft entries that were queued for it."""
 
     def put(self, message: Message) -> None:
-        """Queue a message with committed entries."""
+        """Queue a Raft message whose committed entries are to be applied to the state machine."""
         self._queue.append(message)
         self.is_idle = False
         self._work.set()
@@ -73,15 +75,18 @@ class ApplyTask:
                     await self._wait_until_state_writable()
                     if entries[-1].index > self._applied():
                         self._apply(entries)
-                    # Entries that a snapshot has covered are skipped. Report to the core without
-                    # yielding, so that it knows everything that other tasks see as applied.
+                    # Skip entries that an installed snapshot already covers. Then tell the Raft
+                    # core about the applied entries before any other task runs, so that no task
+                    # sees a newer applied index than the core.
                 self._deliver(message.responses)
                 await trio.lowlevel.checkpoint()
                 await self._finish_postponed_work()
             self._work, self.is_idle = trio.Event(), True
 
     async def _wait_until_state_writable(self) -> None:
-        """Wait until the disk has space, and no copy or snapshot is replacing the state."""
+        """Wait until Raft entries may be applied again: the disk must have free space, and the node
+        must not be copying a peer's files or installing a snapshot.
+        """
         if self._gate is not None:
             await self._gate.wait_to_apply()
         if self._room is not None:

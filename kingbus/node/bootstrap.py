@@ -39,8 +39,10 @@ from kingbus.texts import format_shell_arguments
 from kingbus.transport.errors import TransportError
 
 JOIN_SECONDS_MAX = 10.0
-"""How long a joining node searches for a peer that knows it. A follower may not have applied the
-change that added it."""
+"""How long a joining node keeps asking the cluster's members until one of them lists the node.
+Retries are needed because a follower may not yet have applied the membership change that added the
+node.
+"""
 _JOIN_PAUSE_SECONDS = 0.25
 
 ClusterQuery = Callable[[str], Awaitable[ClusterAnswer]]
@@ -66,7 +68,7 @@ class BootstrapConfig:
 
     @property
     def others(self) -> list[str]:
-        """The peer URLs of the other initial members."""
+        """The peer URLs of all members in the setting initial-cluster, except this node."""
         return [url for name, urls in self.initial_cluster if name != self.name for url in urls]
 
 
@@ -217,8 +219,9 @@ async def prepare(
     decision = decide(
         config,
         identity=identity,
-        # If the first log write was incomplete, a member that joined restarts from that log,
-        # whereas a member of a new cluster bootstraps again.
+        # If a crash interrupted the very first write to the Raft log, a node that joined an
+        # existing cluster restarts from that partial log. A founding member of a new cluster starts
+        # from scratch instead.
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=is_marked_removed(directory),
         joined=joined,
@@ -236,7 +239,8 @@ async def prepare(
         case Start():
             prepared = await _prepare_new_cluster(config, decision, ask, answers, torn=torn)
         case Join():
-            # Do not compare with initial-cluster, which may lack a node that joined with a token.
+            # This node has joined before, so do not require the setting initial-cluster to list all
+            # members. Members that joined with a token may be missing from that setting.
             if joined is not None:
                 config = replace(config, lists_all=False)
             prepared = await _prepare_join(config, decision, ask, identity)
@@ -260,7 +264,9 @@ def _build_identity(name: str, member: Member, cluster: Cluster, *, origin_id: i
 
 
 def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool:
-    """Return whether a running cluster has a member of this name and URL under another id."""
+    """Return whether a running cluster has a member with this node's name and peer URL but another
+    member id, as after `kingbus member replace`.
+    """
     for answer in answers.values():
         known = answer.cluster.named(member.name)
         if known is None or known.id == member.id or known.peer_urls[0] not in member.peer_urls:
@@ -309,7 +315,8 @@ async def _prepare_new_cluster(
         identity=_build_identity(config.name, member, cluster),
         cluster=cluster.emptied(),
         bootstrap=cluster.members,
-        # This is the membership that results from the bootstrap entries, one for each member.
+        # The membership that the new cluster will have once its first Raft entries, one for each
+        # founding member, have been applied.
         foreseen=replace(cluster, index=len(cluster)),
     )
 
@@ -317,9 +324,11 @@ async def _prepare_new_cluster(
 async def _prepare_join(
     config: BootstrapConfig, decision: Join, ask: ClusterQuery, identity: Identity | None
 ) -> BootstrapResult:
-    """Ask the members until one lists this node, and return how the node joins.
+    """Ask the cluster's members until one of them lists this node as a member, and return the
+    information that the node needs to join.
 
-    `identity` was written by an earlier start that wrote no log, if any.
+    `identity` is the identity file left by an earlier start that wrote no Raft log, if any. Raises
+    BootstrapError if joining is impossible.
     """
     problem = "no member of initial-cluster answers"
     with trio.move_on_after(JOIN_SECONDS_MAX):
@@ -357,18 +366,19 @@ async def _prepare_join(
                         requires_tls=newest.requires_tls,
                     )
                 if member is not None:
-                    # Stop retrying, because the cluster knows this member and only the
-                    # configuration is wrong.
+                    # Stop retrying. The cluster already lists this node, so the mismatch lies in
+                    # the node's configuration and waiting cannot fix it.
                     break
             await trio.sleep(_JOIN_PAUSE_SECONDS)
     raise BootstrapError(f"cannot join: {problem}")
 
 
 def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: ClusterAnswer) -> None:
-    """Raise BootstrapError if the configured key is not the cluster's.
+    """Raise BootstrapError if the encryption key in `cluster-key-file` differs from the key that
+    the cluster uses.
 
-    Checked before anything is written, because a member that cannot open sealed passwords stops,
-    and would be missing as a voter.
+    The check runs before anything is written. A member that cannot decrypt the stored passwords
+    would stop later, and leave the cluster short of a voter.
     """
     if config.key_id and answer.key_id and config.key_id != answer.key_id:
         raise BootstrapError(
@@ -384,9 +394,11 @@ def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswe
 
 
 def _check_never_took_part(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
-    """Raise BootstrapError if a peer says that this member, whose log is empty, took part before.
+    """Raise BootstrapError if this node's Raft log is empty, but a peer says that the member has
+    run before.
 
-    Without its log, a voter does not know its votes, and no member knows what it acknowledged.
+    Such a member has forgotten its votes and acknowledgements, so Raft's safety requires it to
+    rejoin under a new member id.
     """
     for url, answer in answers.items():
         if member.id in answer.bootstrapped:
@@ -407,7 +419,8 @@ def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
         problems.append(
             f"peer-url is {own}, the cluster has {config.name} at {', '.join(member.peer_urls)}"
         )
-    # A node that replaces a member reuses that member's initial-cluster, which may be outdated.
+    # Compare the setting initial-cluster with the real membership, unless this node replaces a
+    # removed member. A replacement reuses the old member's configuration, which may be outdated.
     if config.lists_all and config.name not in cluster.removed_names:
         problems += _initial_cluster_differences(config, cluster)
     return "; ".join(problems)
@@ -474,7 +487,9 @@ async def _prepare_restart(
 
 
 def _store_joined_membership(directory: DataDirectory, cluster: Cluster) -> None:
-    """Store the membership of the joined cluster, until the log has one. Blocks."""
+    """Save the cluster's membership to a file when this node joins, for use until the node's Raft
+    log contains the membership. This function blocks.
+    """
     directory.write_file(JOINED_MEMBERS_FILE, cluster.to_record().SerializeToString())
 
 
@@ -567,10 +582,11 @@ def is_marked_removed(directory: DataDirectory) -> bool:
 
 
 def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> BootstrapError:
-    """Build the error for a member that took part before and whose directory was emptied.
+    """Build the error for a member that has run before, but whose data directory has been emptied.
+    `teller` names the peer that reported this.
 
-    If the member `took_part_again`, it must not use an older log either, because it has
-    acknowledged more entries since.
+    With `took_part_again`, the member has already run with the emptied directory. Restoring its
+    older log is then no solution either, because the member has acknowledged more entries since.
     """
     condition = "Run" if took_part_again else "If data-dir is right and its content is lost, run"
     return BootstrapError(

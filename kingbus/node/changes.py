@@ -26,8 +26,8 @@ from kingbus.raft.types import (
 )
 
 NO_OP_CHANGE = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
-"""A configuration change without effect, written as an operation on member 0. A change with no
-operations would not do, because that means "leave the joint configuration".
+"""A Raft configuration change that has no effect: it adds the nonexistent member id 0. An empty
+change cannot serve this purpose, because in Raft it means "leave the joint configuration".
 """
 
 _CONF_CHANGE_TYPES = {

@@ -26,8 +26,8 @@ from kingbus.transport.codec import ENTRY_BYTES_MAX
 _log = get_logger("node")
 
 SNAPSHOT_BYTES_MAX = ENTRY_BYTES_MAX
-"""The largest snapshot. It equals the limit of an entry, so that a snapshot fits into a frame, and
-is enough for a GTID set of a million intervals.
+"""The maximum size of a Raft snapshot. It equals the limit for an entry, so that a snapshot fits
+into one network frame, and is enough for a GTID set of a million intervals.
 """
 
 
@@ -47,7 +47,8 @@ class LogCompaction:
         # This is the index of the snapshot that is being installed, or 0 if there is none.
         self._installing = 0
         self._installed = Broadcast()
-        # This is the index of the last installed snapshot, until the member has caught up.
+        # The Raft index of the last installed snapshot, kept to report catch-up progress. It is
+        # reset to 0 once this member has caught up with the leader.
         self._began_at = 0
         self._heard_commit = 0
 
@@ -112,7 +113,8 @@ class LogCompaction:
         """Remove the purged entries from the start of the Raft log."""
         assert self._snapshots is not None
         first = self._cut_to
-        # First make the applied state durable, because these entries can no longer be replayed.
+        # Sync the applied state to disk before truncating the Raft log, because the removed entries
+        # can no longer be replayed after a crash.
         await self._snapshots.sync()
         await self._runner(self._log.truncate_before, first)
         self._cut_to = 0
@@ -125,7 +127,8 @@ class LogCompaction:
         reason = "this node's log is never cut"
         if self._snapshots is not None:
             if message.snapshot is None:
-                # Pass on a message without a snapshot, so that the Raft core reports the error.
+                # Let this malformed snapshot message, which carries no snapshot, through to the
+                # Raft algorithm, which reports the error.
                 return True
             try:
                 self._snapshots.check(message.snapshot)
@@ -187,7 +190,9 @@ class LogCompaction:
             self._began_at = 0
 
     def catch_up(self, applied: int) -> CatchUpProgress | None:
-        """Return the progress since the last snapshot, or None if no such catch-up is running."""
+        """Return how far this member has caught up with the leader since it installed a Raft
+        snapshot, or None if it is not catching up from a snapshot.
+        """
         if not self._began_at:
             return None
         return CatchUpProgress(

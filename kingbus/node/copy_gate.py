@@ -12,9 +12,10 @@ from kingbus.raft.types import Message, MessageType
 
 
 class CopyGate:
-    """Filters Raft messages while this member is far behind, once `entries_min` is set.
+    """Filters the Raft messages of a member that is so far behind that it copies a peer's files
+    instead of receiving entries one by one. The filter is off until `entries_min` is set.
 
-    `last_index` returns the last index of this member's log.
+    `last_index` returns the last index of this member's Raft log.
     """
 
     def __init__(self, last_index: Callable[[], int]) -> None:
@@ -24,7 +25,7 @@ class CopyGate:
         appends and copies a peer's files instead. 0 turns that off.
         """
         self.committed = 0
-        """The highest commit index that a leader has reported."""
+        """The highest Raft commit index that this member has seen in a leader's append messages."""
         self.declined = Broadcast()
         self.is_copying = False
         self.is_engaged = False
@@ -54,8 +55,9 @@ class CopyGate:
         """
         for message in messages:
             if message.type is MessageType.HEARTBEAT_RESP:
-                # Tell the leader that appends are declined, or it would read and send the same
-                # entries after each heartbeat.
+                # Use the heartbeat response to tell the leader that this member declines new
+                # entries, because it will copy a peer's files instead. Otherwise the leader would
+                # resend the same entries after each heartbeat.
                 message.reject = self._should_decline_appends
         if self.is_copying:
             return [each for each in messages if each.type is not MessageType.PRE_VOTE]

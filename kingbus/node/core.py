@@ -19,9 +19,10 @@ from kingbus.storage.errors import CorruptRecordError
 
 
 class CoreLogger:
-    """Forwards the Raft library's log messages, one level lower.
+    """Forwards the Raft library's log messages to Python's logging, demoting info messages to debug
+    and warnings to info.
 
-    Their wording cannot be changed, because etcd's test data checks it.
+    The wording of the messages cannot be changed, because test data taken from etcd checks it.
     """
 
     def __init__(self) -> None:

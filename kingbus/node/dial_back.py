@@ -40,9 +40,11 @@ async def answer_dial_back(
     security: Security | None = None,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answer `health` on the peer port of a node that is not a member yet, until cancelled.
+    """While a node waits to be added to a cluster, answer the leader's `health` call on its peer
+    port with the node's name and token. This proves that the node is reachable. Runs until
+    cancelled.
 
-    Without `security` only plain connections are answered.
+    Without `security`, only connections without TLS are answered.
     """
     transport = Transport(
         member_id=0,
@@ -68,7 +70,9 @@ async def dial_back(
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> None:
-    """Return if the node of that name and token answers at `url`, else raise DialBackError."""
+    """Connect to the peer URL of a node that wants to join, and raise DialBackError unless that
+    node answers with the expected name and token.
+    """
     try:
         reply = await call_url(
             url,
@@ -89,7 +93,9 @@ async def dial_back(
 
 
 def is_replacement_member(member: Member, cluster: Cluster) -> bool:
-    """Return whether `member` looks like a learner that `member replace NAME` has added."""
+    """Return whether `member` appears to replace an earlier member, as after `kingbus member
+    replace NAME`: it is a Raft learner and has the name of a removed member.
+    """
     return member.learner and member.name in cluster.removed_names
 
 
@@ -105,7 +111,11 @@ def dial_back_token(secret: bytes) -> str:
 async def check_replacement_address(
     cluster: Callable[[], Cluster], dial: Dial, caller: int, secret: bytes
 ) -> None:
-    """Raise CallRefusedError if the caller replaces a member, but is not at its peer URL."""
+    """Verify the identity of a node that replaces a removed member, by connecting back to its
+    registered peer URL.
+
+    Raises CallRefusedError if the calling node does not answer there, or is not a member at all.
+    """
     member = cluster().get(caller)
     if member is None:
         raise CallRefusedError(403, "only for members")
@@ -113,8 +123,8 @@ async def check_replacement_address(
         return
     for url in member.peer_urls if secret else ():
         with suppress(DialBackError):
-            # Use half of ASK_SECONDS_MAX, because the caller waits only that long for the whole
-            # answer.
+            # Allow the connection back to the calling node only half of `ASK_SECONDS_MAX`, because
+            # that node gives up on its own request after the full time.
             await dial_back(
                 url,
                 name=member.name,

@@ -24,7 +24,9 @@ from kingbus.transport.transport import Transport
 
 CLUSTER_CALL_METHOD = "cluster"
 HEALTH_CALL_METHOD = "health"
-ASK_SECONDS_MAX = 3.0  # This timeout is generous, because a running member answers in milliseconds.
+# The timeout for asking another node about its cluster or health. It is generous, because a running
+# member answers in milliseconds.
+ASK_SECONDS_MAX = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,10 +182,12 @@ def register_discovery_calls(
 
 
 def _membership_visible_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
-    """Return the part of the membership that an unauthenticated node called `name` may see.
+    """Return the part of the cluster's membership that an unauthenticated node called `name` may
+    see.
 
-    If the member of that name has never taken part, the node sees all members. If the member has
-    taken part, the node sees only that member. For an unknown name it sees no members.
+    If a member of that name was added but has never run, the node needs to join and sees all
+    members. If that member has run before, the node sees only that member. A node with an unknown
+    name sees no members.
     """
     member = cluster.named(name)
     if member is not None and member.id not in seen:

@@ -30,9 +30,11 @@ class NoLeaderError(NotLeaderError):
 
 
 class ProposalLostError(NodeError):
-    """The outcome of a proposal is unknown: leadership ended before it was committed here.
+    """The leader lost its leadership before a proposed Raft entry was committed, so the entry may
+    or may not be committed later.
 
-    With `outcome_known` it certainly did not commit, because another entry has its index.
+    If `outcome_known` is set, the entry was certainly not committed, because another entry has
+    taken its index.
     """
 
     hint = "Check whether the change took effect before you repeat it."

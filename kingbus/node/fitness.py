@@ -1,4 +1,5 @@
-"""Decides whether another voter is fitter to lead than the current leader. Performs no I/O.
+"""Decides whether Raft leadership should move to another voter, judging by disk space, disk speed,
+log damage and access to the MySQL source servers. This module does no I/O.
 
 All voters are ranked on one scale, and a leader hands over only to a voter that is strictly better.
 So leadership stays where it is if all voters are equally bad, or if each cannot reach a different
@@ -35,7 +36,9 @@ class Access(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fitness:
-    """The observed state of one voter, from which its fitness to lead is judged."""
+    """The observed health of one Raft voter (disk, log and access to the MySQL sources), which
+    determines how suitable the voter is as leader.
+    """
 
     is_full: bool | None = None
     """Whether the voter's disk is full, or None if the voter has not reported that."""
@@ -80,8 +83,9 @@ def find_fitter_voters(leader: Fitness, others: Mapping[int, Fitness]) -> dict[i
             is_slow,
         )
         theirs = Faults(False, *_missing_source_access(other, leader), other.is_damaged, False)
-        # A leader whose disk stalls now and then still lets commits through. A voter that cannot
-        # reach a semi-sync source would not.
+        # Keep a leader whose disk only stalls occasionally if the other voter cannot reach a
+        # semi-sync source. The stalls merely delay the source's commits, whereas that voter would
+        # block them entirely.
         is_cut_off = theirs.lacks_semi_sync_sources > own.lacks_semi_sync_sources
         still_writes = not leader.is_full and leader.delay < FORCED_HANDOVER_SECONDS
         if theirs >= own or (is_cut_off and still_writes):
@@ -101,8 +105,8 @@ def successor_sort_key(
     voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]
 ) -> tuple[int, ...]:
     """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
-    # Ignore delays up to SLOW, because an entry that is merely in flight at a tick is measured as
-    # that much delay.
+    # Ignore write delays up to `SLOW_WRITE_SECONDS`. Delays are sampled once per Raft tick, so even
+    # an entry that is just in transit can appear to be delayed that long.
     is_slow = voter.delay > SLOW_WRITE_SECONDS and any(
         _has_much_slower_disk(voter, each) for each in others.values()
     )
@@ -121,13 +125,19 @@ def _has_much_slower_disk(voter: Fitness, other: Fitness) -> bool:
 
 
 def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:
-    """Count the voter's missing steps towards a login: at semi-sync sources, and at all sources."""
+    """Score how poorly a voter can reach the MySQL sources. Return the score for the semi-sync
+    sources, and the score for all sources.
+
+    A source counts 2 if the voter cannot connect, 1 if the voter connects but cannot log in, and
+    otherwise 0.
+    """
     steps = {}
     for name, own in leader.access.items():
         access = voter.access.get(name, Access.NONE)
         if (own, access) == (Access.GREETING, Access.LOGIN):
-            # Do not count the voter's login as an advantage. A source that is short of connections
-            # admits one client and refuses the next by chance.
+            # If the leader could connect to the source but not log in, do not count the other
+            # voter's successful login as an advantage. A source near max_connections admits one
+            # client and refuses the next by chance.
             access = own
         steps[name] = max(0, Access.LOGIN - access)
     return sum(steps.get(name, 0) for name in leader.semi_sync), sum(steps.values())

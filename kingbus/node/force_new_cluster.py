@@ -51,7 +51,9 @@ class Survivor:
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is no other member, so that no new cluster is needed."""
+        """Whether this member is already the cluster's only member and voter, so that there is no
+        need to force a new cluster.
+        """
         own = self.identity.member_id
         return {member.id for member in self.cluster} == {own} and self.cluster.voters == (own,)
 
@@ -176,8 +178,8 @@ def _append_committed_changes(
     last = changes[-1] if changes else None
     term = last.term if last is not None else max(survivor.hard_state.term, survivor.last_term)
     end = last.index if last is not None else survivor.last_index
-    # Write the vote as if this member had been elected in that term. No other member of the new
-    # cluster can have been.
+    # Record a Raft vote for this member itself, as if it had been elected in the term of the
+    # appended entries. That is safe, because it is the only member of the new cluster.
     vote = member_id if last is not None else survivor.hard_state.vote
     write = LogWrite(entries=changes, hard_state=HardState(term, vote, end))
     log.write(write)

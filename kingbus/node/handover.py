@@ -1,7 +1,8 @@
-"""Transfers leadership, on request or when another voter is fitter to lead.
+"""Transfers Raft leadership, either on request or automatically when another voter is healthier
+than the leader (for example, when the leader's disk is full).
 
-The module `fitness` decides who is fitter. The other voters are surveyed only while the leader has
-a problem, and before a transfer that names no target.
+The module `fitness` compares the voters. The leader asks the other voters about their health only
+while it has a problem, and before a transfer that names no target.
 """
 
 from collections import defaultdict
@@ -32,7 +33,9 @@ from kingbus.transport.peer import PeerFacts
 _log = log.get_logger("node")
 
 SURVEY_BACKOFF_SECONDS: Final = 0.1, 1.0
-"""The first and the longest pause between surveys of the voters while the same problem lasts."""
+"""The initial and the maximum pause before a leader with a persistent problem, such as a full disk,
+asks the other voters about their health again.
+"""
 TRANSFER_BACKOFF_SECONDS: Final = 1.0, 60.0
 """The first and the longest pause before leadership is transferred again.
 
@@ -41,15 +44,19 @@ The pause follows a transfer that failed, or whose target did not report whether
 
 
 class Duties(Protocol):
-    """Reports on everything that a leader needs besides its log, such as disk space and sources."""
+    """Reports health problems that should make a Raft leader hand over, such as a full disk or an
+    unreachable MySQL source.
+    """
 
     def troubles(self) -> set[str]:
-        """Return a name for each suspected problem of this leader. Called at every tick."""
+        """Return a name for each suspected health problem of this Raft leader, such as a full disk.
+        Called at every Raft tick.
+        """
         ...
 
     async def survey(self, voters: Collection[int]) -> tuple[Fitness, dict[int, Fitness]]:
-        """Return the fitness of this member, and of the voters that answer within about a
-        second.
+        """Ask the given Raft voters about their health. Return this member's own health, and that
+        of each voter that answers within about a second.
         """
         ...
 
@@ -198,10 +205,10 @@ class Handover:
         return self._add_write_delays(*await self.duties.survey(self._running_follower_ids()))
 
     def _own_write_delay(self) -> float:
-        """Return the usual write delay of this leader's disk, in seconds.
+        """Return the usual time, in seconds, that this leader's disk takes to store a Raft entry.
 
-        If a single write hangs and a majority has committed without it, that write's wait is
-        returned instead.
+        If one write is hanging and the other voters have already committed its entry, return how
+        long that write has been hanging instead.
         """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
         hangs = delay.waiting * tick >= HUNG_WRITE_SECONDS and self._raw.committed >= delay.index
@@ -210,7 +217,9 @@ class Handover:
     def _add_write_delays(
         self, own: Fitness, said: Mapping[int, Fitness]
     ) -> tuple[Fitness, dict[int, Fitness]]:
-        """Add the measured write delays to the fitness of this leader and of the running voters."""
+        """Return the health reports of this Raft leader and of the running voters, completed with
+        each one's measured disk write delay.
+        """
         tick = self._driver.settings.heartbeat_seconds
         return replace(own, delay=self._own_write_delay()), {
             each: replace(

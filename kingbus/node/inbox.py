@@ -10,7 +10,9 @@ from kingbus.broadcast import Broadcast
 from kingbus.raft.types import Message
 
 INBOX_MESSAGES_MAX = 4096
-"""The most messages that may wait, as in etcd. A longer queue would mostly hold outdated ones."""
+"""The maximum number of Raft messages that may wait to be processed, as in etcd. A longer queue
+would mostly hold outdated messages.
+"""
 INBOX_BYTES_MAX = 32 << 20
 """Above this many waiting bytes, no more appends are read from peers. The limit is twice what one
 leader keeps in flight.

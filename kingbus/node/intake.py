@@ -1,9 +1,10 @@
-"""Delays the appends of a member that catches up, so that it stores no more than it can handle.
+"""Throttles the Raft append messages that a member receives while it catches up, so that its disk
+does not fill.
 
-Storing is much faster than applying, and only applied entries are packed or purge anything. To the
-leader a delay looks like a slow network, and the leader's window limits how much waits here.
-Heartbeats and votes never wait. This module must not depend on the Raft core, or on what takes disk
-space.
+Storing entries is much faster than applying them, and disk space is freed (by compression or
+purging) only as entries are applied. To the leader the delay looks like a slow network, and the
+leader's limit on messages in flight bounds the queue here. Heartbeats and votes are never delayed.
+This module must not depend on the Raft core, or on what takes disk space.
 """
 
 from collections import deque
@@ -16,7 +17,9 @@ from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.raft.types import Message
 
 APPEND_SLICE_ENTRIES_MAX: Final = 512
-"""An append with more entries is split, because it could fill several small segments at once."""
+"""The maximum number of entries in a delayed Raft append message. A larger message is split,
+because it could fill several log segment files at once.
+"""
 RECORD_OVERHEAD_BYTES: Final = 128
 """An upper bound on the bytes that the log's record format adds to each entry."""
 
@@ -38,7 +41,9 @@ class Intake:
     ) -> None:
         self.waiting: deque[Message] = deque()
         self.must_wait: Callable[[int], bool] = lambda _size: False
-        """Returns whether an append of that size must wait for space that is about to be freed."""
+        """A callback that returns whether a Raft append of the given size in bytes must be delayed
+        until disk space, which is about to be freed, is available.
+        """
         self._backlog = backlog
         self._written = written
         self._is_learner = is_learner
@@ -75,8 +80,9 @@ class Intake:
         unwritten, written = self._unwritten, self._written()
         while unwritten and min(unwritten[0][0], last_index()) <= written:
             self._unwritten_bytes -= unwritten.popleft()[1]
-        # Keep a learner from storing far more than it has applied, because leaders of earlier
-        # versions promote a learner by what it has stored.
+        # Keep a Raft learner from storing far more entries than it has applied. A leader of an
+        # older kingbus version looks only at the stored entries, and would promote the learner to a
+        # voter too early.
         while self.waiting and not (
             self._backlog() > 2 * APPEND_SLICE_ENTRIES_MAX and self._is_learner()
         ):

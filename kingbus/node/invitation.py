@@ -1,9 +1,10 @@
-"""Sends and receives invitations, which tell a node at an absent member's URL about the cluster.
+"""Sends invitations to the peer URLs of disconnected members, so that a node that starts there with
+an empty data directory learns of its cluster.
 
-A node with an empty directory may have a configuration that names no other member, if it was the
-cluster's first node or has joined. Such a node would start a second cluster, so it first listens
-for an invitation. An invitation only says whom to ask; whether the node may join is decided as for
-any other node. This module must not depend on how a node starts.
+Such a node's configuration may name no other member, if the node founded the cluster or joined it
+later. The node would then start a second cluster, so it first listens for an invitation. An
+invitation only says which member to contact; whether the node may join is decided as for any other
+node. This module must not depend on how a node starts.
 """
 
 import json
@@ -122,11 +123,13 @@ class InvitationListener:
 
     @property
     def was_dialled_by_member(self) -> bool:
-        """Whether a cluster member has tried to reach this node. Members of 0.2.0 do not invite.
+        """Whether a member of an existing cluster has tried to connect to this empty node. This
+        detects clusters of kingbus 0.2.0, which sends no invitations.
 
-        A member that requires certificates sends no hello either, but asks for the cluster's
-        certificate repeatedly. A single such connection does not count, because it may come from a
-        slow stranger.
+        A member normally identifies itself with a hello message. A member that requires TLS
+        certificates sends no hello, but repeatedly starts a TLS handshake with the cluster's server
+        name. A single such connection does not count, because it may come from a slow client that
+        is no member.
         """
         has_dialled = self._has_members_hello or len(self._without_hello) > 1
         return has_dialled and not self._is_for_another

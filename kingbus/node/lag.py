@@ -17,9 +17,9 @@ from kingbus.node.errors import NodeError
 CAUGHT_UP_LAG_SECONDS: Final = 1.0
 """A voter counts as caught up once it applies every committed entry within this time."""
 BEHIND_LAG_SECONDS: Final = 5.0
-"""A member counts as behind once applying a commit takes longer than this. The margin over
-CAUGHT_UP_SECONDS prevents flapping under load. For a learner, which no commit waits for, this is
-the only limit.
+"""A member counts as behind once applying a committed Raft entry takes longer than this. The margin
+over `CAUGHT_UP_LAG_SECONDS` prevents flapping under load. For a learner, which no commit waits for,
+this is the only limit.
 """
 LEADER_SILENCE_SECONDS_MAX: Final = 10.0
 """After this long without an answer from a leader, a member no longer counts as caught up."""
@@ -34,7 +34,9 @@ CATCH_UP_POLL_SECONDS: Final = 0.1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lag:
-    """How far this member is behind. It has lacked a committed entry for at least `seconds`."""
+    """How far this cluster member lags behind the Raft leader. `seconds` is the minimum time for
+    which a committed entry has been waiting to be applied here.
+    """
 
     has_caught_up: bool = True
     seconds: float = 0.0
@@ -101,10 +103,14 @@ class LagWatch:
         self.told = 0
         """The last commit index that a leader reported."""
         self.missed = 0
-        """The last commit index that a leader reported while this member had not caught up."""
+        """The Raft commit index that the leader last reported while this member was still catching
+        up. The member was behind at least up to this index.
+        """
 
     def now(self) -> Lag:
-        """Return the current lag. A leader never lags, because it has every committed entry."""
+        """Return how far this member currently lags behind the Raft leader. A leader never lags,
+        because it has every committed entry.
+        """
         return Lag() if self._leads() else self._evidence.lag(trio.current_time())
 
     async def run(self) -> None:
@@ -113,7 +119,8 @@ class LagWatch:
         """
         while True:
             try:
-                # A leader updates its measurement too, so that it is still ready after a handover.
+                # Keep the lag measurement running on the leader too, with nothing to wait for. The
+                # node then still counts as caught up right after it hands over leadership.
                 index = 0 if self._leads() else await self._read_index()
             except NodeError:
                 await trio.sleep(CATCH_UP_POLL_SECONDS)

@@ -1,4 +1,6 @@
-"""Retries operations of the leader, and declares what `membership` and `handover` need of it."""
+"""Retries membership changes and leadership transfers while they fail for a temporary reason. Also
+declares the interface of the Raft driver that those operations use.
+"""
 
 from collections.abc import Callable
 from typing import Protocol, TypeVar
@@ -23,7 +25,9 @@ _T = TypeVar("_T")
 
 
 class Driver(Protocol):
-    """The part of the Raft driver that `membership` and `handover` use on the leader."""
+    """The methods of `RaftDriver` that the leader needs to change the cluster's membership and to
+    transfer leadership.
+    """
 
     @property
     def member_id(self) -> int: ...

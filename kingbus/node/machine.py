@@ -72,11 +72,15 @@ class SteadyMachine(Protocol):
         ...
 
     def serve_steady(self) -> None:
-        """Send the entries that `apply_steady` has applied to the waiting readers."""
+        """Send the binlog events of the Raft entries that were just applied on the fast path
+        (`apply_steady`) to the replicas that are waiting for new events.
+        """
         ...
 
     def flush(self) -> None:
-        """Write the changes that `apply_steady` has deferred. Called once per tick."""
+        """Write to the database the changes that the fast path (`apply_steady`) has so far made
+        only in memory. Called once per Raft tick.
+        """
         ...
 
     def has_readers(self) -> bool:
@@ -106,7 +110,7 @@ class DiskSpace(Protocol):
 
     @property
     def takes_state(self) -> bool:
-        """Whether the applied state can be written now, so that `for_state` would not wait."""
+        """Whether the disk has enough free space to write the state machine's database now."""
         ...
 
     async def for_state(self) -> None:
@@ -141,7 +145,11 @@ class Log(Storage, Protocol):
         ...
 
     def note_idle(self) -> bool:
-        """Mark the log's end after a second without writes. Blocks; never called during `write`."""
+        """Record on disk that the whole Raft log is durable, so that later damage to its newest
+        records can be recognized.
+
+        Call this after a second without writes, and never during `write`. This method blocks.
+        """
         ...
 
     def note_applied(self, index: int) -> None:
@@ -176,7 +184,8 @@ class Snapshots(Protocol):
         ...
 
     def make(self) -> tuple[int, bytes]:
-        """Return the index before the first entry that is needed, and the state at that index.
+        """Return the Raft index just before the first entry that is still needed, and the
+        serialized state at that index, from which a snapshot is built.
 
         Raises SnapshotTemporarilyUnavailableError while that state is not known.
         """
@@ -208,7 +217,10 @@ class Writer(Protocol):
     def run(
         self, write: Callable[[Entry, HardState], None], entry: Entry, hard_state: HardState
     ) -> bool:
-        """Start the write, and return whether it succeeded in time. If not, call `finish` later."""
+        """Start writing one Raft entry in the writer thread, wait briefly, and return whether the
+        write succeeded within that wait. After False, the caller must call `finish` to get the
+        outcome.
+        """
         ...
 
     def call_when_write_ends(self, callback: Callable[[], None]) -> None:
@@ -226,7 +238,9 @@ class Writer(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SteadyPathParts:
-    """The objects that only the steady path needs, the fast path for single small entries."""
+    """The state machine and the log writer for the fast path, which commits one small Raft entry at
+    a time without switching tasks.
+    """
 
     machine: SteadyMachine
     writer: Writer

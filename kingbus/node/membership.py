@@ -37,7 +37,9 @@ _log = get_logger("node")
 
 
 class Membership:
-    """Makes one membership change at a time. This class only reads from the Raft core."""
+    """Adds, promotes, replaces and removes cluster members on the Raft leader, one change at a
+    time. Changes are proposed through the Raft driver; this class only reads the Raft core's state.
+    """
 
     def __init__(
         self, *, driver: Driver, raw: RawNode, peers: Peers, retry: LeaderRetry, handover: Handover
@@ -79,7 +81,9 @@ class Membership:
 
     @property
     def _is_log_long(self) -> bool:
-        """Whether an empty member would need more than a moment to catch up."""
+        """Whether the Raft log has so many entries that a new, empty member would need more than a
+        moment to catch up.
+        """
         return self._raw.last_index > FAR_BEHIND_ENTRIES
 
     def _build_new_member(
@@ -113,10 +117,10 @@ class Membership:
             raise NotCaughtUpError(f"{member.name} has not caught up with the leader's log yet")
 
     async def remove(self, member_id: int) -> None:
-        """Remove a member. Raises as `add`.
+        """Remove a member from the cluster. Raises the same errors as `add`.
 
         A leader never removes itself: it transfers leadership and raises NotLeaderError, which
-        names the new leader to ask. Raises LeaderRemovalError when no member can take over.
+        names the new leader to ask. Raises LeaderRemovalError if no member can take over.
         """
         self._driver.check_leader()
         member = self._driver.cluster.require(member_id)
@@ -264,8 +268,9 @@ class Membership:
             raise MembershipBusyError("another membership change may be in progress")
         if self._raw.lead_transferee:
             raise MembershipBusyError("leadership is being transferred")
-        # Check the health last, because a member that a pending change removes may have ended
-        # already.
+        # Check last that enough members are running. A member that a pending membership change
+        # removes may already have exited, which would make the cluster look unhealthy when it is
+        # only busy.
         driver.cluster.check_health(change, self._peers.active())
         self._check_majority_caught_up(change)
 

@@ -23,16 +23,20 @@ _MESSAGE_TYPES_WITHOUT_LOG = frozenset(
         MessageType.TRANSFER_LEADER,
     )
 )
-"""The message types that promise nothing, so a new member may send them before it has a log."""
+"""The Raft message types that a new member may send before it has written anything to its log,
+because they imply no stored vote or entry.
+"""
 
 PEER_LAG_BYTES_MAX = 32 << 20
 """A peer that lacks more bytes than this has not caught up, however recent they are. The limit is
 twice what is in flight to a healthy peer at full load.
 """
 BACKLOG_ENTRIES_MAX = 128
-"""A follower with more entries than this to apply says so when it answers a heartbeat.
+"""If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in
+each heartbeat response.
 
-The answer's `index` is the next entry to apply. Earlier versions neither set nor read it.
+The response's `index` field then holds the next entry to apply. Older kingbus versions neither set
+nor read that field.
 """
 _LAG_MARK_SPACING_BYTES = 1 << 20
 
@@ -62,7 +66,9 @@ class Peers:
         self._next_to_apply: dict[int, int] = {}
         self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
         self._marks: deque[int] = deque(maxlen=PEER_LAG_BYTES_MAX // _LAG_MARK_SPACING_BYTES + 1)
-        """The applied index after each of the most recent megabytes of entries."""
+        """The Raft index that was reached after each of the last megabytes of applied entries. A
+        peer that is behind the oldest of these indexes lags by too many bytes.
+        """
         self._unmarked_bytes = 0
         # These are the term and index that this node last acknowledged, and its commit index then.
         self._last_answer = (0, 0, 0)
@@ -91,10 +97,12 @@ class Peers:
         self._next_to_apply[answer.from_] = answer.index
 
     def is_news(self, acknowledgement: Message, committed: int) -> bool:
-        """Record an acknowledgement by this node, and return whether it needs to be sent.
+        """Record a Raft acknowledgement that this follower is about to send, and return whether the
+        leader needs it.
 
-        A repeated acknowledgement that only answers a new commit index is not needed. A leader that
-        has lost the original asks again after its next heartbeat, and is answered.
+        The leader does not need a duplicate that merely responds to a new commit index. If the
+        original was lost, the leader asks again after its next heartbeat, and that request is
+        answered.
         """
         term, index, committed_then = self._last_answer
         self._last_answer = acknowledgement.term, acknowledgement.index, committed
@@ -102,18 +110,24 @@ class Peers:
         return not is_repeated or committed_then == committed
 
     def tick(self) -> None:
-        """Record the commit index at this tick, against which the peers' lag is judged."""
+        """Record the current Raft commit index, once per tick. A peer counts as lagging if it lacks
+        entries that were committed an election timeout ago.
+        """
         self._commits.append(self._raw.committed)
 
     def applied(self, index: int, size: int) -> None:
-        """Record that entries of `size` bytes in total were applied, up to `index`."""
+        """Record that Raft entries of `size` bytes in total were applied, up to `index`. These
+        samples are used to judge by how many bytes a peer lags.
+        """
         self._unmarked_bytes += size
         if self._unmarked_bytes >= _LAG_MARK_SPACING_BYTES:
             marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _LAG_MARK_SPACING_BYTES)
             self._marks.extend([index] * marks)
 
     def begin_leading(self) -> None:
-        """Forget the commit indexes recorded as a follower, because this node now leads."""
+        """Discard the Raft commit indexes sampled while this node was a follower. The node has just
+        become the leader, and must measure its peers' lag afresh.
+        """
         self._commits.clear()
 
     # --- queries ---
@@ -161,10 +175,11 @@ class Peers:
         return self.can_judge_liveness and not self.lags(member_id)
 
     def lags(self, member_id: int) -> bool:
-        """Return whether a peer is behind in storing or applying entries. Only the leader knows.
+        """Return whether a peer is behind in storing or applying Raft entries. Only the leader can
+        tell.
 
         A peer lags if it lacks entries that were committed an election timeout ago (Raft thesis,
-        4.2.1), or more than LACKING_BYTES_MAX.
+        4.2.1), or more than `PEER_LAG_BYTES_MAX` bytes of entries.
         """
         progress = self._raw.progress(member_id)
         if progress is None or member_id == self._member_id:

@@ -365,7 +365,8 @@ class RaftDriver:
         assert self._steady is not None
         if not self._is_resting or self._failure is not None or self._removed is not None:
             return False
-        # Prevent a second early iteration until the loop's own task has run.
+        # Mark the Raft loop as busy, so that the fast path runs at most one loop iteration on the
+        # loop's behalf before the loop's own task has resumed.
         self._is_resting = False
         try:
             self._run_iteration()
@@ -498,10 +499,11 @@ class RaftDriver:
             self._detect_snapshot_reconnects()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if self._raw.role is Role.FOLLOWER and alone and self.backlog <= FAR_BEHIND_ENTRIES:
-            # The only voter need not wait for an election timeout. It does not campaign again as a
-            # candidate, because that would restart the election whenever a sync takes more than a
-            # tick. It also waits for a short backlog, because each attempt reads the whole backlog,
-            # which may add other voters.
+            # The cluster's only voter starts a Raft election at once, without waiting for the
+            # election timeout. It does so only as a follower, because a candidate would restart its
+            # own election whenever a disk sync takes more than a tick. It also waits until few
+            # entries are unapplied, because each attempt scans them all, and they may add other
+            # voters.
             self._raw.campaign()
         if self._steady is not None:
             self._steady.tick()
@@ -696,7 +698,9 @@ class RaftDriver:
             self._wake()
 
     async def wait_room(self) -> None:
-        """Wait while the inbox holds too many bytes."""
+        """Wait while the queue of incoming Raft messages exceeds its size limit, so that the
+        transport stops reading from peers.
+        """
         await self._inbox.wait_room()
 
     def report_unreachable(self, member_id: int) -> None:
@@ -707,8 +711,8 @@ class RaftDriver:
         self._wake()
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Record a snapshot that was not sent. Success is ignored: only an answer proves
-        arrival.
+        """Record that the transport failed to send a Raft snapshot to a member. A report of success
+        is ignored, because only the member's acknowledgement proves that the snapshot arrived.
         """
         if not ok:
             self._sent_snapshots.lost(member_id)
@@ -782,14 +786,16 @@ class RaftDriver:
             raise NotLeaderError(leader_id if leader_id != self.member_id else 0)
 
     def propose_change(self, change: ConfChangeV2) -> Proposal:
-        """Append a membership change. For `membership`, which has checked that it is allowed."""
+        """Append a membership change to the Raft log, and return its proposal. The caller must have
+        checked that the change is allowed.
+        """
         index = self._raw.propose_conf_change(change)
         self._change_index = index
         self._wake()
         return self._proposals.add(index=index, term=self._raw.term, data_bytes=0)
 
     def begin_transfer(self, member_id: int) -> None:
-        """Start a transfer of leadership to this voter. Called by `handover`, which follows it."""
+        """Start transferring Raft leadership to the given voter, without waiting for the result."""
         self._raw.transfer_leader(member_id)
         self._wake()
 
@@ -829,7 +835,9 @@ class RaftDriver:
 
     @property
     def is_to_be_cut(self) -> bool:
-        """Whether the log still holds entries that an applied purge has freed."""
+        """Whether the Raft log on disk still holds entries of purged binlog files, which are yet to
+        be truncated.
+        """
         return self._compaction.holds_purged_entries
 
     @property
@@ -894,9 +902,10 @@ class RaftDriver:
 
     @property
     def is_behind_members(self) -> bool:
-        """Whether the log is behind the membership that this node received when it joined.
+        """Whether this node has not yet applied the Raft log up to the membership that it received
+        when it joined the cluster.
 
-        If so, the applied state may be long outdated.
+        If so, the node is still replaying old entries, and its state may be long outdated.
         """
         return self._foreseen is not None or self._applied < self._cluster.index
 

@@ -20,7 +20,9 @@ class _SentSnapshot:
 
 
 class SentSnapshots:
-    """Snapshots in transfer, at most one per peer."""
+    """Tracks the Raft snapshots that this leader has sent and that are not acknowledged yet, at
+    most one per peer.
+    """
 
     def __init__(self) -> None:
         self._sent: dict[int, _SentSnapshot] = {}

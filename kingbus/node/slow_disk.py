@@ -1,9 +1,10 @@
-"""Measures how long each voter, including the leader, takes to store the leader's entries.
+"""Measures how long each Raft voter, including the leader, takes to store new entries, in order to
+detect a slow disk.
 
 The followers can commit without the leader's copy, but the leader applies only entries that it has
-written. So its disk delays the receiver, and with it every replica and every semi-sync commit. The
-leader times one entry at a time for each voter, in ticks, so the measurement needs no extra writes
-or messages.
+written. So a slow disk at the leader delays the binlog stream to every replica, and every semi-sync
+commit at the source. The leader times one entry at a time for each voter, in Raft ticks, so the
+measurement needs no extra writes or messages.
 """
 
 from collections import deque
@@ -19,10 +20,10 @@ class WriteDelay:
 
     def __init__(self) -> None:
         self.index = 0
-        """The index of the entry that is being timed."""
+        """The index of the Raft entry whose write to the voter's disk is currently being timed."""
         self.waiting = 0
-        """For how many ticks the voter has lacked the timed entry; 0 once it has stored the
-        entry.
+        """For how many Raft ticks the leader has been waiting for this voter to store the entry at
+        `index`; 0 once the voter has stored it.
         """
         self.usual = 0.0
         """The mean write delay of the recent entries, in ticks and without outliers."""
@@ -47,8 +48,10 @@ class WriteDelay:
 
     @property
     def worst_case_delay(self) -> float:
-        """The usual delay, or the delay of the latest write if that is longer.
+        """The voter's mean disk write delay in Raft ticks, or the delay of its latest write if that
+        is longer.
 
-        A single late write counts here, because a shared disk makes all voters late at once.
+        Even one slow write counts, because voters that share a disk all stall at once, and moving
+        leadership between them would not help.
         """
         return max(self.usual, self._samples[-1], self.waiting)

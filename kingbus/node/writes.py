@@ -13,12 +13,16 @@ from dataclasses import dataclass, field
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
 
 WRITE_BYTES_MAX = 64 << 20
-"""The most bytes in one write, which bounds the time until its first response can be sent."""
+"""The maximum size of one combined write to the Raft log. The limit bounds how long the first entry
+in the write waits for its acknowledgement.
+"""
 
 
 @dataclass(slots=True)
 class CombinedWrite:
-    """One write, and the responses to send once it is durable."""
+    """Several requests to the Raft log combined into one disk write, with the Raft responses to
+    send once the write is durable.
+    """
 
     entries: list[Entry] = field(default_factory=list)
     hard_state: HardState | None = None
@@ -33,10 +37,11 @@ class CombinedWrite:
 
 
 def gather(queue: deque[Message], saved: HardState) -> CombinedWrite:
-    """Take messages off the queue into one write; `saved` is the hard state on disk.
+    """Remove Raft storage requests from the queue, and combine them into one log write. `saved` is
+    the term, vote and commit index that are on disk now.
 
-    Entries that a later message replaces are left out. A snapshot replaces the log, so earlier
-    messages go into a write of their own.
+    Entries that a later request overwrites are left out. A snapshot replaces the whole log, so
+    requests before a snapshot are never combined with it.
     """
     assert queue
     gathered = CombinedWrite()

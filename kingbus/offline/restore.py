@@ -40,9 +40,11 @@ from kingbus.storage.state_store import StateStore
 
 @dataclass(slots=True, kw_only=True)
 class PlannedRestore:
-    """A planned restore. Iterating over `steps` performs it, and yields each written part's size.
+    """A planned restore of a data directory from the binlog archive. Iterating over `steps`
+    performs the restore, and yields the size in bytes of each written part.
 
-    `newest` is the last binlog file: as planned at first, and as restored at the end.
+    `newest` is the last binlog file. It comes from the plan, and is updated to the file that was
+    really restored once the restore ends.
     """
 
     plan: Plan
@@ -58,12 +60,13 @@ def prepare_restore(
     takes_over: bool = False,
     report: Callable[[str], object] = lambda _: None,
 ) -> PlannedRestore:
-    """Plan the restore of the configured archive into the configured data directory. Blocks.
+    """Plan the restore of the configured binlog archive into the configured data directory. This
+    function blocks, and changes nothing until the caller iterates over the plan's steps.
 
-    Nothing is changed before the first step. `first` and `last` name files; see `plan_restore`.
-    With `takes_over` the new cluster is no trial, whatever archive it starts with. `report` is
-    called in threads while the steps wait for the archive. Raises RestoreError, StoreError and
-    StorageError, here and in the steps.
+    `first` and `last` name the range of binlog files; see `plan_restore`. With `takes_over`, the
+    new cluster replaces the lost cluster for good, instead of being a trial restore. `report` is
+    called from threads while the steps wait for the archive. Both this function and the steps raise
+    RestoreError, StoreError and StorageError.
     """
     config = options.config
     check_empty_for_restore(config.data_dir)

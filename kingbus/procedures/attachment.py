@@ -1,5 +1,5 @@
-"""Builds the SQL statements that attach a replica to all nodes of the cluster. This module does no
-I/O.
+"""Builds the SQL statements that make a replica replicate from a kingbus node, and fail over to the
+cluster's other nodes. This module does no I/O.
 """
 
 from collections.abc import Mapping
@@ -12,8 +12,8 @@ from kingbus.servers.dialect import Dialect, quoted
 MANAGED_SOURCE_GROUP_TYPE: Final = "GroupReplication"
 """The only type of managed source group that MySQL's asynchronous connection failover supports."""
 FAILOVER_WEIGHTS: Final = (60, 80)
-"""The failover weight of nodes that a replica should leave, and the weight of all other nodes. A
-replica moves to a node with a larger weight.
+"""The two weights for MySQL's asynchronous connection failover: first for relay nodes that replicas
+should move away from, then for all other nodes. A replica switches to a node with a higher weight.
 """
 
 

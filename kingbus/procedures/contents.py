@@ -45,15 +45,18 @@ def suspects(copy: Server, source: Server) -> dict[Table, object]:
 def find_tables_still_missing(
     copy: Server, source: Server, found: Mapping[Table, object]
 ) -> list[Table]:
-    """Return the tables from `found` that the copy still lacks.
+    """Check again the tables in `found`, which appeared to be missing or empty on the server
+    `copy`, and return the tables that still are.
 
-    Call this after the copy has applied all transactions that the source had when `suspects` ran.
+    Call this after `copy` has applied all transactions that the source had when `suspects` produced
+    `found`, so that replication lag cannot explain the difference.
     """
     lacking = []
     for table, row in found.items():
         own = _read_first_row(copy, table)
         differs = own != row if row else own is None
-        # Report the table only if its first row at the source has not changed in the meantime.
+        # Report the table as missing only if its first row at the source is the same as in the
+        # earlier check. Otherwise a recent write, not yet replicated, could explain the difference.
         if differs and own is not _LOCKED_TABLE_MARKER and _read_first_row(source, table) == row:
             lacking.append(table)
     return lacking

@@ -58,18 +58,18 @@ class Loop:
         self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
 
     def record_progress(self) -> None:
-        """Record that the work has advanced, so that the next wait starts with short pauses
-        again.
+        """Record that the awaited work has advanced, so that the polling loop returns to short
+        pauses between polls.
         """
         self._stepped_at = time.monotonic()
         self._report_at = self._stepped_at + self._quiet
 
     def run(self, turn: Callable[[], str | None]) -> None:
-        """Call `turn` repeatedly until it returns None.
+        """Call the function `turn` repeatedly until it returns None.
 
         `turn` returns "" to be called again at once, or a description of what it is waiting for.
-        The loop retries if a member is unreachable or the cluster has no leader. Raises
-        TimeIsOverError at the deadline.
+        The loop retries if a cluster member is unreachable or the cluster has no leader. Raises
+        DeadlinePassedError at the deadline.
         """
         while True:
             try:
@@ -85,7 +85,7 @@ class Loop:
 
     def wait(self, why: str) -> None:
         """Sleep until the next poll, and report `why` if a progress line is due. Raises
-        TimeIsOverError if the deadline has passed.
+        DeadlinePassedError if the deadline has passed.
         """
         now = time.monotonic()
         if now >= self._give_up_at:

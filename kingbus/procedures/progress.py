@@ -1,4 +1,6 @@
-"""How a procedure reports its progress."""
+"""Types and helpers with which long-running commands, such as a recovery or an undo, report their
+progress.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -98,8 +98,8 @@ def check_new_replica_can_join(
             hint="restart the server with a unique server_id",
         )
     _check_source_does_not_wait(status, server, account)
-    # Refuse now if the cluster cannot record servers, because the leader would refuse only after
-    # the work is done.
+    # Check now that the cluster can store a record of this server. Otherwise the leader would
+    # reject the record only at the end, after the server has been reconfigured.
     if not status.get("keeps_instances"):
         raise KingbusError(
             f"{address} cannot be recorded: the relay has not pulled from a source yet, "
@@ -109,7 +109,10 @@ def check_new_replica_can_join(
 
 
 def _check_source_does_not_wait(status: SyncerStatusData, server: Server, account: Account) -> None:
-    """Refuse to move a replica without whose acknowledgements the source's commits would wait."""
+    """Raise KingbusError if `server` is a semi-sync replica that the source needs for its
+    acknowledgements. Moving that replica from the source to the relay would block the source's
+    commits.
+    """
     own = server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
     if all(own.get(f"rpl_semi_sync_{word}_status") != "ON" for word in ("replica", "slave")):
         return

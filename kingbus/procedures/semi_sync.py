@@ -33,7 +33,10 @@ RELAY_LAG_SECONDS_MAX: Final = 1
 wait until the relay has caught up.
 """
 WARNING_CLEAR_SECONDS_MAX: Final = 3.0
-"""How long the command waits for the relay to notice its new privilege."""
+"""After granting the relay's account the privilege to log in despite `max_connections`, `kingbus
+source semi-sync on` waits up to this many seconds for the relay to drop its warning about that
+privilege.
+"""
 _GLOBAL_PRIVILEGES_QUERY: Final = (
     "SELECT grantee, privilege_type FROM information_schema.user_privileges"
 )
@@ -62,7 +65,9 @@ def switch_on(
         now, semi_sync = status(), server.semi_sync()
         if now["status"] == "running" and semi_sync is not None and semi_sync.clients:
             if semi_sync.clients > semi_sync.needed:
-                # With surplus semi-sync replicas, an acknowledgement might not come from the relay.
+                # The source has more semi-sync replicas than it waits for. Other replicas could
+                # then acknowledge a commit that the relay has not received, so report that as the
+                # obstacle.
                 waiting = replace(
                     semi_sync, settings={**semi_sync.settings, "enabled": "ON"}, is_waiting=True
                 )
@@ -151,8 +156,12 @@ def switch_on(
 
 
 def _record_start_time(member: Member, channel: str, source: Facts) -> None:
-    """Record the source's start time, so that a guard that starts later recognizes a restart."""
-    with suppress(AdminApiError):  # Ignore errors, because a guard also records the start time.
+    """Store the start time of the source's mysqld in the cluster, so that a failover guard
+    (`kingbus guard`) that starts later can tell whether the source has restarted since.
+    """
+    # An API error is harmless, because a running `kingbus guard` stores the source's start time
+    # too.
+    with suppress(AdminApiError):
         body: EditInstance = {"address": source.address, "started": source.started}
         member.api.put_instances(body, channel=channel)
 
@@ -198,11 +207,14 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
             return False
         try:
             if dialect.is_mariadb:
-                # Otherwise the GRANT could create an account without a password at a replica.
+                # The GRANT replicates. Without this SQL mode, it would create the account without a
+                # password on any replica that lacks the account.
                 server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
             server.perform(reserved_connection.reserved_connection_grants(account, dialect))
         except ServerRefusedError:
-            return False  # the relay reports the statements, for a user who may run them
+            # The relay's status keeps showing the GRANT statements, so that a user with more
+            # privileges can run them.
+            return False
         report(f"granted {name} to {account}, so that the relay can log in at a full source")
     return bool(accounts)
 

@@ -79,8 +79,8 @@ def switch_off(
         server.attempt(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
         notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
         is_stuck = _are_commits_stuck(server)
-        # No commit is stuck, so wait briefly for the relay to say whether this server is still the
-        # source.
+        # No commit is blocked, so there is time to wait briefly for the relay's status, which shows
+        # whether a failover has replaced this server.
         if not is_stuck:
             wait([asked], timeout=STUCK_COMMIT_SECONDS)
             is_stuck = _are_commits_stuck(server)
@@ -93,8 +93,9 @@ def switch_off(
             is_told = known is not None and _report_unsafe_commits(member, channel, known, state)
         except AdminApiError as error:
             raise _replaced_source_error(address, rejoin) from error
-        # If the relay was not told, hold the warning lock long enough for the guards to see it. Do
-        # so even if semi-sync is already off, because writes resume next.
+        # If the relay could not record that semi-sync is being switched off, the named lock at the
+        # source is the only warning to the failover guards, so hold it long enough for their next
+        # poll. Wait even if semi-sync is already off, because applications resume writing next.
         if not is_told:
             time.sleep(max(0.0, notice_until - time.monotonic()))
             is_stuck = is_stuck or _are_commits_stuck(server)
@@ -146,7 +147,8 @@ def _check_server_is_not_replica(server: Server, state: Facts) -> None:
 def _report_unsafe_commits(
     member: Member, channel: str, status: SyncerStatusData, state: Facts
 ) -> bool:
-    """Record in the relay's log that commits are no longer safe. Return False if the request
+    """Record in the cluster that the source is about to confirm commits without waiting for the
+    relay, so that no failover assumes the relay has all commits. Return False if the request
     failed.
 
     Raises AdminApiError if the relay has just changed to another source.

@@ -20,8 +20,8 @@ from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, SemiSync
 from kingbus.servers.server import Server
 
 TRIAL_TIMEOUT_MILLISECONDS: Final = 1000
-"""The semi-sync timeout during the trial. If no acknowledgement arrives, applications wait this
-long, once.
+"""The source's semi-sync timeout while `kingbus source semi-sync on` tests whether the relay's
+acknowledgements arrive. If none arrives, applications' commits are delayed once by this long.
 """
 ACK_TEST_DURATION_SECONDS: Final = 5.0
 POLL_INTERVAL_SECONDS: Final = 0.1
@@ -100,7 +100,10 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
 
 
 def _trial_statements(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
-    """List the statements that begin the trial, and the statements that undo them."""
+    """Return two lists of SQL statements. The first enables semi-sync at the source with a short
+    timeout, to test whether the relay's acknowledgements arrive. The second restores the settings
+    `before`.
+    """
     timeout, off = (
         f"SET GLOBAL {before.variable('timeout')} =",
         statements.set_semi_sync_statement(before, "OFF"),

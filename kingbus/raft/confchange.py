@@ -44,7 +44,9 @@ class Configuration:
 
     @property
     def conf_state(self) -> ConfState:
-        """This configuration as stored in a snapshot."""
+        """These Raft voters and learners as a `ConfState`, the form in which they are stored on
+        disk and in snapshots.
+        """
         return ConfState(
             voters=tuple(self.voters.incoming),
             learners=tuple(self.learners),
@@ -56,7 +58,9 @@ class Configuration:
 
 @dataclass(slots=True)
 class _ConfigurationDraft:
-    """A configuration and progress map while they are being changed."""
+    """A mutable copy of the Raft voters, learners and per-member replication progress. A membership
+    change edits this copy, so that a failing change has no effect.
+    """
 
     incoming: set[int]
     outgoing: set[int]
@@ -87,8 +91,9 @@ class Changer:
         self._max_inflight_bytes = max_inflight_bytes
 
     def change(self, change: ConfChangeV2) -> tuple[Configuration, dict[int, Progress]]:
-        """Compute the configuration and progress map after a simple change, or entering or leaving
-        a joint one.
+        """Return the Raft membership and the per-member replication progress that result from
+        `change`. The change may alter one voter directly, or begin or end a joint consensus phase.
+        Raises ConfChangeError.
         """
         if change.leaves_joint:
             return self.leave_joint()
@@ -179,7 +184,7 @@ class Changer:
         for change in changes:
             member = change.node_id
             if member == NONE:
-                continue  # The leader replaced this operation with a no-op.
+                continue  # Node id 0 marks a membership operation that the leader has cancelled.
             match change.type:
                 case ConfChangeType.ADD_NODE:
                     self._make_voter(draft, member)
@@ -188,7 +193,8 @@ class Changer:
                 case ConfChangeType.REMOVE_NODE:
                     self._remove_member(draft, member)
                 case ConfChangeType.UPDATE_NODE:
-                    pass  # An update changes only the context, not the configuration.
+                    # UPDATE_NODE carries only application data, and changes no voter or learner.
+                    pass
         if not draft.incoming:
             raise ConfChangeError("removed all voters")
 
@@ -290,8 +296,9 @@ def restore(
     for operation in one_by_one:
         configuration, progress = changer().simple([operation])
     if conf_state.voters_outgoing:
-        # The outgoing voters are taken out of the incoming half first: those that stay are added
-        # again, the others remain as outgoing only.
+        # Rebuild the stored joint consensus. So far the membership consists of the old voters.
+        # Remove them all from the new voter set, and then add the stored new voters, which may
+        # include some of the old voters.
         configuration, progress = changer().enter_joint(
             [
                 *operations(ConfChangeType.REMOVE_NODE, conf_state.voters_outgoing),

@@ -82,10 +82,10 @@ class RaftConfig:
     a slow connection cheap.
     """
     max_entries_per_msg: int = 0
-    """Limit for the number of entries in one append message; 0: none.
+    """The maximum number of Raft log entries in one append message. 0 means no limit.
 
-    A message at this limit counts as full-sized in the in-flight window, so that sending many small
-    entries to one peer never keeps the leader from the others for long.
+    For flow control, a message with this many entries counts as `max_size_per_msg` bytes. Sending
+    many small entries to one peer therefore never keeps the leader from the other peers for long.
     """
     max_committed_size_per_ready: int = 0
     """The limit, in bytes, for the committed entries that are being applied. 0 means
@@ -113,7 +113,9 @@ class RaftConfig:
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False
     step_down_on_removal: bool = False
-    """A leader that is removed or demoted becomes a follower when it applies the change."""
+    """Whether a Raft leader steps down when it applies a membership change that removes it or makes
+    it a learner.
+    """
     logger: Logger = field(default_factory=SilentLogger)
 
     def __post_init__(self) -> None:

@@ -133,12 +133,16 @@ def describe_message(message: Message, indent: str = "") -> str:
 
 
 def describe_soft_state(soft_state: SoftState) -> str:
-    """Format a soft state's leader and role."""
+    """Format the leader's id and the node's Raft role for logs and tests, as in `Lead:1
+    State:StateFollower`.
+    """
     return f"Lead:{soft_state.leader_id} State:{soft_state.role}"
 
 
 def describe_hard_state(hard_state: HardState) -> str:
-    """Format a hard state's term, its vote if there is one, and its commit index."""
+    """Format a node's persistent Raft state for logs and tests, as in `Term:2 Vote:1 Commit:7`. The
+    vote is omitted if the node has not voted.
+    """
     vote = f" Vote:{hard_state.vote}" if hard_state.vote else ""
     return f"Term:{hard_state.term}{vote} Commit:{hard_state.commit}"
 

@@ -11,9 +11,10 @@ class RaftError(KingbusError):
 
 
 class ProposalDroppedError(RaftError):
-    """The proposal was refused: no leader, a leadership transfer, or too much is uncommitted.
+    """Raft refused to append a proposed entry, because there is no leader, the leadership is being
+    transferred, or too many bytes are uncommitted.
 
-    Nothing was appended, so it may be proposed again.
+    Nothing was appended, so the caller may propose the entry again.
     """
 
     def __init__(self, message: str = "raft proposal dropped") -> None:
@@ -69,7 +70,9 @@ class UnreadableError(RaftError):
 
 
 class SnapshotOutOfDateError(RaftError):
-    """The offered snapshot is not newer than the storage's."""
+    """A Raft snapshot was not stored, because the storage already has a snapshot with the same or a
+    higher log index.
+    """
 
     def __init__(
         self, message: str = "requested index is older than the existing snapshot"
@@ -78,7 +81,9 @@ class SnapshotOutOfDateError(RaftError):
 
 
 class SnapshotTemporarilyUnavailableError(RaftError):
-    """The storage has no recent snapshot now; the leader asks again later."""
+    """The storage cannot provide a Raft snapshot for a lagging follower at the moment. The leader
+    requests the snapshot again later.
+    """
 
     def __init__(self, message: str = "snapshot is temporarily unavailable") -> None:
         super().__init__(message)

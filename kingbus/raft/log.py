@@ -46,7 +46,10 @@ class RaftLog:
         self._applying_size = 0
         self._applying_paused = False
         self.is_unreadable = False
-        """Whether the next entries to apply could not be read. Each tick resets this flag."""
+        """Whether reading the next committed entries from storage has failed. While this is set, no
+        entries are handed out to be applied. `RawNode.tick` clears the flag, so that the read is
+        retried.
+        """
         # The entries after `applied` and up to this index are known to contain no membership
         # change.
         self._searched = 0
@@ -60,20 +63,22 @@ class RaftLog:
             f"len(unstable.Entries)={len(unstable.entries)}"
         )
 
-    # These methods report where the log begins and ends.
-
     def first_index(self) -> int:
         """Return the index of the first stored entry, or of the next entry if the log is empty."""
         index = self.unstable.first_index()
         return self._storage.first_index() if index is None else index
 
     def last_index(self) -> int:
-        """Return the index of the last entry."""
+        """Return the index of the last Raft log entry, including entries that are not yet on
+        disk.
+        """
         index = self.unstable.last_index()
         return self._storage.last_index() if index is None else index
 
     def last_entry_id(self) -> tuple[int, int]:
-        """Return the term and index of the last entry."""
+        """Return the term and index of the last Raft log entry, by which elections compare how up
+        to date two logs are.
+        """
         index = self.last_index()
         return self.term(index), index
 
@@ -112,10 +117,10 @@ class RaftLog:
         own_term, own_index = self.last_entry_id()
         return term > own_term or (term == own_term and index >= own_index)
 
-    # These methods add entries to the log.
-
     def append(self, entries: list[Entry]) -> int:
-        """Append entries, which may replace uncommitted ones; returns the last index."""
+        """Append entries to the Raft log, and return the log's new last index. Existing entries
+        with the same or higher indexes are replaced, and must not be committed.
+        """
         if entries:
             assert entries[0].index > self.committed, (
                 f"append at {entries[0].index} would replace committed entries, "
@@ -177,7 +182,9 @@ class RaftLog:
         return 0, 0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the whole log by the snapshot."""
+        """Discard all Raft log entries and continue from a snapshot that the leader has sent. The
+        snapshot's index becomes the commit index.
+        """
         self._logger.info(
             "log [%s] starts to restore snapshot [index: %d, term: %d]",
             self,
@@ -187,8 +194,6 @@ class RaftLog:
         assert snapshot.index > self.committed, (snapshot.index, self.committed)
         self.committed = snapshot.index
         self.unstable.restore(snapshot)
-
-    # These methods track which entries are committed and applied.
 
     def commit_to(self, index: int) -> None:
         """Raise the commit index to `index`. A lower index than the current commit index is
@@ -225,8 +230,9 @@ class RaftLog:
         )
 
     def next_committed(self, *, allow_unstable: bool) -> list[Entry]:
-        """Return the next committed entries for the host to apply, within the limit on bytes being
-        applied.
+        """Return the next committed Raft log entries for the caller to apply, or an empty list if
+        there are none or they cannot be read. The entries that are being applied at any time are
+        limited to about `max_applying_size` bytes.
         """
         if not self.has_next_committed(allow_unstable=allow_unstable):
             return []
@@ -248,8 +254,9 @@ class RaftLog:
         assert self.applying <= index <= self.committed, (self.applying, index, self.committed)
         self.applying = index
         self._applying_size += size
-        # Also pause if not all committed entries fitted this time, so that the rest waits until
-        # some are applied. Otherwise a large backlog would be given out in many small pieces.
+        # Hand out no more entries until the caller has applied some, if the byte limit is reached
+        # or has already cut this batch short. Otherwise a large backlog of committed entries would
+        # be handed out in many small pieces.
         self._applying_paused = (
             self._applying_size >= self._max_applying_size
             or index < self._get_last_appliable_index(allow_unstable=allow_unstable)
@@ -263,10 +270,10 @@ class RaftLog:
         self._applying_size = max(self._applying_size - size, 0)
         self._applying_paused = self._applying_size >= self._max_applying_size
 
-    # These methods read entries and snapshots.
-
     def snapshot(self) -> Snapshot:
-        """Return the newest snapshot. Raises SnapshotTemporarilyUnavailableError."""
+        """Return the newest Raft snapshot, whether or not it is on disk yet. Raises
+        SnapshotTemporarilyUnavailableError if the storage cannot provide a snapshot now.
+        """
         return self.unstable.snapshot or self._storage.snapshot()
 
     def entries(self, lo: int, max_size: int, max_count: int = NO_LIMIT) -> list[Entry]:

@@ -10,7 +10,9 @@ from kingbus.raft.types import Entry, Snapshot
 
 
 class Unstable:
-    """The entries and the snapshot that are not yet known to be durable."""
+    """Holds in memory the newest Raft log entries, and any snapshot received from the leader, until
+    they are known to be on disk.
+    """
 
     __slots__ = (
         "_logger",
@@ -39,16 +41,16 @@ class Unstable:
         return None if self.snapshot is None else self.snapshot.index + 1
 
     def last_index(self) -> int | None:
-        """Return the log's last index if there are unstable entries or a snapshot, and otherwise
-        None.
+        """Return the index of the last Raft log entry or snapshot that is not yet on disk, or None
+        if everything is on disk.
         """
         if self.entries:
             return self.offset + len(self.entries) - 1
         return None if self.snapshot is None else self.snapshot.index
 
     def term(self, index: int) -> int | None:
-        """Return the term of the unstable entry or snapshot at `index`, or None if there is
-        none.
+        """Return the term of the Raft log entry or snapshot at `index` if it is still waiting to be
+        written to disk, and otherwise None.
         """
         position = index - self.offset
         if position >= 0:
@@ -85,10 +87,11 @@ class Unstable:
             self.snapshot_in_progress = True
 
     def stable_to(self, term: int, index: int) -> None:
-        """Drop the entries up to (term, index), which the host has reported as durable.
+        """Drop the Raft log entries up to `index` from memory, because the caller has reported that
+        they are on disk.
 
-        With asynchronous writes, another entry may have replaced that entry in the meantime; the
-        report is then ignored.
+        The report is ignored if the entry at `index` no longer has this `term`, which happens if a
+        new leader replaced the entry during an asynchronous write.
         """
         held = self.term(index)
         if held is None:
@@ -120,14 +123,18 @@ class Unstable:
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace all unstable entries with the snapshot."""
+        """Discard all Raft log entries that are not yet on disk, and hold the leader's `snapshot`
+        instead until it has been written.
+        """
         self.offset = self.in_progress = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: list[Entry]) -> None:
-        """Append entries, which replace everything from their first index on."""
+        """Add Raft log entries that must still be written to disk. Any held entries with the same
+        or higher indexes are discarded, because they conflict with the leader's log.
+        """
         start = entries[0].index
         end = self.offset + len(self.entries)
         assert start <= end, f"gap in the log: {end} is the next index, not {start}"
@@ -144,6 +151,8 @@ class Unstable:
             self.in_progress = min(self.in_progress, start)
 
     def slice(self, lo: int, hi: int) -> list[Entry]:
-        """Return entries `lo` to `hi` - 1, all of which must be unstable."""
+        """Return the Raft log entries with indexes `lo` to `hi` - 1. All of them must still be held
+        in memory here, waiting to be written to disk.
+        """
         assert self.offset <= lo <= hi <= self.offset + len(self.entries), (lo, hi, self.offset)
         return self.entries[lo - self.offset : hi - self.offset]

@@ -11,7 +11,9 @@ from kingbus.raft.inflights import Inflights
 
 
 class ProgressState(Enum):
-    """How entries are sent to a peer."""
+    """How the Raft leader replicates to one peer: probing for the last entry that both logs share,
+    streaming entries, or waiting for the peer to install a snapshot.
+    """
 
     PROBE = "StateProbe"
     REPLICATE = "StateReplicate"
@@ -53,16 +55,22 @@ class Progress:
         self.next = next
         """The index of the next entry to send; everything between match and next is in flight."""
         self.sent_commit = 0
-        """The highest commit index sent to the peer."""
+        """The highest commit index that the Raft leader has sent to this peer, kept to avoid
+        sending the same commit index twice.
+        """
         self.state = ProgressState.PROBE
         self.pending_snapshot = 0
         """The Raft log index of the snapshot that is being sent to the peer, or 0 if no snapshot is
         being sent.
         """
         self.recent_active = recent_active
-        """True if the peer answered since the last quorum check."""
+        """Whether the peer has answered the Raft leader since the leader last checked that a
+        majority is reachable, which it does once per election timeout.
+        """
         self.is_paused_by_flow = False
-        """True if nothing more may be sent until the peer answers."""
+        """Whether the leader must send this peer no more log entries until the peer answers, for
+        example because too many messages are unacknowledged.
+        """
         self.inflights = inflights
         self.is_learner = is_learner
 
@@ -83,12 +91,15 @@ class Progress:
 
     @property
     def is_paused(self) -> bool:
-        """True if no append may be sent now."""
+        """Whether the Raft leader must not send log entries to this peer now, because it is waiting
+        for the peer's answer or for a snapshot to be installed.
+        """
         return self.is_paused_by_flow or self.state is ProgressState.SNAPSHOT
 
     def become_probe(self) -> None:
-        """Enter the probe state, to find out where the logs match, starting after the known
-        match.
+        """Make the leader send this peer one append message at a time, until it has found the last
+        entry that both logs share. The search starts after the last acknowledged entry, or after
+        the snapshot that was just sent.
         """
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._reset_to_state(ProgressState.PROBE)
@@ -96,12 +107,16 @@ class Progress:
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Enter the replicate state, which streams entries from the known match on."""
+        """Make the leader stream log entries to this peer without waiting for each acknowledgement,
+        starting after the last entry that the peer has acknowledged.
+        """
         self._reset_to_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Enter the snapshot state, which waits until the peer has the snapshot at `index`."""
+        """Record that the leader is sending this peer a snapshot of the log up to `index`. No log
+        entries are sent until the snapshot has arrived or failed.
+        """
         self._reset_to_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -128,15 +143,18 @@ class Progress:
                 self.is_paused_by_flow = True
 
     def can_bump_commit(self, index: int) -> bool:
-        """Return whether a message with the commit index `index` would be news to the peer.
+        """Return whether it is worth sending this peer a message only to announce the commit index
+        `index`.
 
-        It is not if the peer already knows that all entries sent to it are committed: a later
-        append carries the rest.
+        It is not if the peer already knows that index, or knows that all entries sent to it are
+        committed. In that case, the next append message carries the commit index.
         """
         return index > self.sent_commit and self.sent_commit < self.next - 1
 
     def note_sent_commit(self, index: int) -> None:
-        """Record that a message with this commit index was sent."""
+        """Record that the Raft leader has told this peer the commit index `index`, so that the
+        leader does not announce it again.
+        """
         self.sent_commit = index
 
     def maybe_update(self, index: int) -> bool:

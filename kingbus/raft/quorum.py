@@ -10,7 +10,9 @@ from enum import Enum
 from typing import Self
 
 INFINITE_INDEX = 2**64 - 1
-"""The committed index of an empty configuration, which sets no limit."""
+"""The commit index that is computed for an empty set of voters. It is the largest possible value,
+so that an empty set never lowers the minimum of the old and the new voters' commit indexes.
+"""
 
 
 class VoteResult(Enum):
@@ -130,7 +132,9 @@ class JointConfig:
         return bool(self.outgoing.voters)
 
     def committed_index(self, acknowledged: Callable[[int], int | None]) -> int:
-        """Return the highest index that both majorities have acknowledged."""
+        """Return the highest Raft log index that a majority of the new voters, and during a
+        membership change also a majority of the old voters, has acknowledged.
+        """
         index = self.incoming.committed_index(acknowledged)
         if not self.outgoing.voters:
             return index
@@ -148,5 +152,7 @@ class JointConfig:
         return VoteResult.WON
 
     def describe(self, acknowledged: Callable[[int], int | None]) -> str:
-        """Format the acknowledged indexes of both halves' voters as a table."""
+        """Format the Raft log index that each voter, old or new, has acknowledged, as a table for
+        tests and debugging.
+        """
         return MajorityConfig(self.ids).describe(acknowledged)

@@ -1,21 +1,23 @@
-"""The transition function of one node: what a tick or a message does to its state.
+"""Implements the Raft algorithm for one node: how a clock tick or a message changes the node's
+state.
 
 Nothing here waits, reads a clock or communicates: messages to send are collected in two lists.
 Those in `messages_after_append` are promises (a vote, an acknowledged entry), which may be sent
-only when everything handed out before them is durable. The others may be sent immediately.
+only when all earlier writes are on disk. The others may be sent immediately.
 
-Follows "In Search of an Understandable Consensus Algorithm" (the paper) and "Consensus: Bridging
-Theory and Practice" (the thesis), with the extensions of etcd's Raft: pre-vote and check-quorum
-with a lease, flow control in messages and bytes, and joint configurations that become active when
-they are applied. Log lines have etcd's text and notation (hexadecimal ids).
+The code follows "In Search of an Understandable Consensus Algorithm" (the paper) and "Consensus:
+Bridging Theory and Practice" (the thesis), with the extensions of etcd's Raft: pre-vote and
+check-quorum with a lease, flow control in messages and bytes, and joint configurations that become
+active when they are applied. Log lines use etcd's notation (hexadecimal ids), and most have etcd's
+text.
 
-It differs from etcd's where that is safer. A single voter, too, answers reads only after the first
-commit of its term. A leader that was removed asks the voters even if there is only one. A change
-that could not be applied is not proposed, and a refused proposal leaves no pending change. Waiting
-reads end with the leadership. A configuration may be newer than the snapshot that contains it (see
-`Snapshot`). A message that contradicts itself is refused with an error. A candidate leads only
-when its own vote is durable. A member that cannot campaign always tells a leader of its own higher
-term.
+The code differs from etcd's where that is safer. A single voter, too, answers reads only after the
+first commit of its term. A leader that was removed asks the voters even if there is only one. A
+change that could not be applied is not proposed, and a refused proposal leaves no pending change.
+Waiting reads end with the leadership. A configuration may be newer than the snapshot that contains
+it (see `Snapshot`). A message that contradicts itself is refused with an error. A candidate leads
+only when its own vote is durable. A member that cannot campaign always tells a leader of its own
+higher term.
 """
 
 from collections.abc import Callable
@@ -62,8 +64,8 @@ request even while they still hear from the current leader.
 
 _VOTE_REQUEST_TYPES = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
 VOTES = _VOTE_REQUEST_TYPES | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
-"""The message types whose term is the term being voted on, which may differ from the sender's
-term.
+"""The Raft message types of elections: vote and pre-vote requests, and their responses. Their
+`term` is that of the election, which for a pre-vote is higher than the sender's current term.
 """
 _TYPES_SENT_AFTER_SYNC = frozenset(
     (MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
@@ -78,7 +80,9 @@ _MessageHandler = Callable[[Message], None]
 
 
 class Raft:
-    """The Raft state of one node. This class is internal to the package; hosts use `RawNode`."""
+    """The Raft state machine of one node: its role, term, log and view of the other members. Code
+    outside this package uses it through `RawNode`.
+    """
 
     def __init__(self, config: RaftConfig) -> None:
         hard_state, conf_state = config.storage.initial_state()
@@ -150,8 +154,6 @@ class Raft:
             last_term,
         )
 
-    # These properties expose the node's state to the caller.
-
     @property
     def hard_state(self) -> HardState:
         """The node's term, vote and commit index, which must be written to disk."""
@@ -168,15 +170,17 @@ class Raft:
         own = self.progress.get(self.id)
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
-    # These methods send messages to peers.
-
     def _queue_message(self, message: Message) -> None:
-        """Queue a message; sets the sender, and the term unless the message type sets its own."""
+        """Queue a Raft message for the caller to send, after filling in this node's id and current
+        term. Election messages keep the term that they have, and forwarded proposals and read
+        requests get no term.
+        """
         if message.from_ == NONE:
             message.from_ = self.id
         kind = message.type
         if kind in VOTES:
-            # A vote message's term may differ from the node's own term.
+            # The caller must set the term of an election message, because a pre-vote concerns a
+            # later term than this node's current term.
             assert message.term != 0, f"term must be set when sending {kind}"
         else:
             assert message.term == 0, f"term must not be set when sending {kind}"
@@ -218,7 +222,8 @@ class Raft:
         except (CompactedError, UnavailableError):
             return self._maybe_send_snapshot(to, progress)
         except UnreadableError:
-            # Send nothing now. The read is retried when the peer answers the next heartbeat.
+            # The entries for this peer cannot be read from storage at the moment, so send nothing.
+            # The read is retried when the peer answers the next heartbeat.
             return False
         if not entries and not send_if_empty:
             return False
@@ -232,7 +237,8 @@ class Raft:
                 commit=self.log.committed,
             )
         )
-        # A message with `max_count` entries counts as `max_size` bytes in the in-flight window.
+        # For flow control, count a message that has the maximum number of entries as a message of
+        # the maximum size. This limits how many tiny entries are sent to one peer at once.
         size = max_size if len(entries) == max_count else 0
         progress.note_sent_entries(len(entries), max(size, payloads_size(entries)))
         progress.note_sent_commit(self.log.committed)
@@ -270,18 +276,23 @@ class Raft:
         return True
 
     def broadcast_append(self) -> None:
-        """Send an append to every peer."""
+        """Send every other member the Raft log entries that it still lacks, together with the
+        current commit index.
+        """
         for peer in self.progress:
             if peer != self.id:
                 self.send_append(peer)
 
     def broadcast_heartbeat(self) -> None:
-        """Send a heartbeat to every peer; it also confirms the waiting reads."""
+        """Send the leader's heartbeat to every other member. The responses also confirm the
+        leadership for any linearizable reads that are waiting.
+        """
         context = self.read_only.heartbeat_context
         for peer, progress in self.progress.items():
             if peer == self.id:
                 continue
-            # A follower must not learn of commits beyond what its log is known to share.
+            # Cap the commit index at the last entry that this follower has acknowledged. Its later
+            # entries may differ from the leader's, and must not be committed.
             commit = min(progress.match, self.log.committed)
             self._queue_message(
                 Message(MessageType.HEARTBEAT, peer, commit=commit, context=context)
@@ -290,8 +301,6 @@ class Raft:
 
     def _send_timeout_now(self, to: int) -> None:
         self._queue_message(Message(MessageType.TIMEOUT_NOW, to))
-
-    # These methods change the node's role.
 
     def _reset_for_term(self, term: int) -> None:
         assert term >= self.term, f"term would fall from {self.term} to {term}"
@@ -367,8 +376,6 @@ class Raft:
         )
         self.vote = candidate
 
-    # These methods advance the election and heartbeat timers.
-
     def tick(self) -> None:
         """Advance the election or heartbeat timer by one tick."""
         if self.role is Role.LEADER:
@@ -396,10 +403,12 @@ class Raft:
             self.heartbeat_elapsed = 0
             self.step(Message(MessageType.BEAT, from_=self.id))
 
-    # These methods dispatch a message, first by its term and then by its type.
-
     def step(self, message: Message) -> None:
-        """Process one message. Raises ProposalDroppedError and MalformedMessageError."""
+        """Process one Raft message from a peer, a local timer or a storage task. The message's term
+        is checked first, and then the handler for its type and this node's role runs.
+
+        Raises ProposalDroppedError and MalformedMessageError.
+        """
         if message.term > self.term:
             if not self._handle_higher_term(message):
                 return
@@ -438,7 +447,8 @@ class Raft:
                 and self.election_elapsed < self.config.election_tick
             )
             if in_lease and not forced:
-                # A member that cannot hear an active leader must not disturb it (thesis, 4.2.3).
+                # Ignore the vote request while this node still hears from a leader, so that a
+                # partitioned member cannot depose a working leader (Raft thesis, 4.2.3).
                 last_term, last_index = self.log.last_entry_id()
                 self.logger.info(
                     "%x [logterm: %d, index: %d, vote: %x] ignored %s from %x "
@@ -457,9 +467,9 @@ class Raft:
                 )
                 return False
         if kind is MessageType.PRE_VOTE:
-            return True  # A pre-vote asks about a term that has not begun.
+            return True  # Keep the current term: a pre-vote only asks about a future term.
         if kind is MessageType.PRE_VOTE_RESP and not message.reject:
-            return True  # The granted term only begins once a majority agrees.
+            return True  # Keep the current term until a majority has granted the pre-vote.
         self.logger.info(
             "%x [term: %d] received a %s message with higher term from %x [term: %d]",
             self.id,
@@ -478,21 +488,24 @@ class Raft:
             self.config.check_quorum or self.config.pre_vote
         )
         if kind in {MessageType.HEARTBEAT, MessageType.APP} and not campaign_spreads_term:
-            # Answer, so that the leader learns this member's higher term; until then the member
-            # ignores the leader. A campaign would not spread the term with leases or pre-vote, or
-            # if the member cannot campaign.
+            # The sender is a leader of an older term. Reply with this node's higher term, so that
+            # the sender steps down. Otherwise this node would ignore that leader for ever: with
+            # pre-vote or leader leases, or if it may not campaign, no election would reveal its
+            # term.
             self._queue_message(Message(MessageType.APP_RESP, message.from_))
         elif kind is MessageType.PRE_VOTE:
-            # Reject explicitly, so that two members with pre-vote and different terms do not wait
-            # for each other.
+            # Reject a pre-vote for an older term with a reply that carries the current term.
+            # Otherwise two members with different terms could each wait for the other's vote for
+            # ever.
             self._log_vote("rejected", message)
             self._queue_message(
                 Message(MessageType.PRE_VOTE_RESP, message.from_, term=self.term, reject=True)
             )
         elif kind is MessageType.STORAGE_APPEND_RESP:
             if message.index != 0:
-                # The entries may have been overwritten since, in storage as well; another report
-                # follows. A snapshot is committed in any term.
+                # Ignore a completed disk write from an earlier term, because a new leader may have
+                # replaced those entries since; a later write reports again. A written snapshot is
+                # still accepted below, because snapshots contain only committed entries.
                 self.logger.info(
                     "%x [term: %d] ignored entry appends from a %s message with lower term "
                     "[term: %d]",
@@ -512,8 +525,6 @@ class Raft:
                 message.from_,
                 message.term,
             )
-
-    # These methods run elections.
 
     def _start_election_if_allowed(self, *, pre_vote: bool, transfer: bool = False) -> None:
         if self.role is Role.LEADER:
@@ -543,7 +554,8 @@ class Raft:
         last_term, last_index = self.log.last_entry_id()
         for voter in sorted(self.configuration.voters.ids):
             if voter == self.id:
-                # The node's own vote counts once it is durable, like all others.
+                # The candidate sends its own vote to itself as a response message, which is
+                # delivered only after the vote has been written to disk.
                 self._queue_message(Message(_VOTE_RESPONSE_TYPES[kind], voter, term=term))
                 continue
             self.logger.info(
@@ -569,13 +581,13 @@ class Raft:
     def _handle_vote_request(self, message: Message) -> None:
         kind = message.type
         may_vote = (
-            self.vote == message.from_  # Repeat a vote that was already cast.
+            self.vote == message.from_  # The candidate may have missed the first answer.
             or (self.vote == NONE and self.leader_id == NONE)
             or (kind is MessageType.PRE_VOTE and message.term > self.term)
         )
         if may_vote and self.log.is_up_to_date(message.log_term, message.index):
-            # Learners vote, too: this node may have become a voter by a change that it has not
-            # applied yet.
+            # Grant the vote even if this node is a learner: a committed membership change that it
+            # has not applied yet may have made it a voter.
             self._log_vote("cast", message)
             # Answer with the request's term, because a pre-vote is granted for a term that has not
             # begun.
@@ -647,17 +659,15 @@ class Raft:
             if pre_vote:
                 self._campaign(pre_vote=False)
             elif self.id in self.votes:
-                # The candidate's own vote is durable now. Without that, a crash would let this node
-                # win the same term twice, and propose different entries with the same term and
-                # index.
+                # Take the leadership only after this node's own vote has been written to disk.
+                # Otherwise it could crash, win the same term again, and propose different entries
+                # with the same term and index.
                 self._become_leader()
                 self.broadcast_append()
         elif result is VoteResult.LOST:
             # Return to being a follower in this node's own term, because a lost pre-vote for the
             # next term does not begin that term.
             self.become_follower(self.term, NONE)
-
-    # These methods handle a leader's messages on followers and candidates.
 
     def _handle_leader_append(self, message: Message) -> None:
         self._accept_sender_as_leader(message)
@@ -712,8 +722,9 @@ class Raft:
             message.index,
             message.from_,
         )
-        # The hint lets the leader skip entries that cannot match: local entries with a higher term
-        # than the leader's entry were never in the leader's log.
+        # Tell the leader the highest index at which the two logs may still match, so that it need
+        # not go back entry by entry. Local entries with a higher term than the leader's entry
+        # cannot be in the leader's log, and are skipped.
         hint, hint_term = self.log.find_conflict_by_term(
             min(message.index, self.log.last_index()), message.log_term
         )
@@ -802,8 +813,6 @@ class Raft:
             max_inflight_bytes=self.config.max_inflight_bytes,
         )
 
-    # These methods handle the messages that only a follower acts on.
-
     def _forward_proposal(self, message: Message) -> None:
         if self.leader_id == NONE:
             self._drop_leaderless_proposal(message)
@@ -862,12 +871,11 @@ class Raft:
     def _handle_read_index_response(self, message: Message) -> None:
         self.read_states.append(ReadState(message.index, message.context))
 
-    # These methods handle proposals on the leader.
-
     def _handle_proposal_as_leader(self, message: Message) -> None:
         assert message.entries, "a proposal has entries"
         if self.id not in self.progress:
-            # This leader was removed from the cluster.
+            # Refuse the proposal, because a membership change has removed this leader from the
+            # cluster.
             raise ProposalDroppedError
         if self.lead_transferee != NONE:
             self.logger.debug(
@@ -980,8 +988,6 @@ class Raft:
         progress = self.progress.get(peer)
         return None if progress is None else progress.match
 
-    # These methods handle the peers' responses on the leader.
-
     def _handle_append_response(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
         if progress is None:
@@ -1003,7 +1009,8 @@ class Raft:
             progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
             if progress.match + 1 >= self.log.first_index():
-                # The peer's log reaches the leader's log again, whether or not the snapshot
+                # The peer has acknowledged enough entries to continue from the leader's log, so it
+                # no longer needs a snapshot. Resume normal replication, whether or not the snapshot
                 # arrived.
                 self.logger.debug(
                     "%x recovered from needing snapshot, resumed sending replication messages "
@@ -1105,8 +1112,6 @@ class Raft:
             self.logger.debug("%x no progress available for %x", self.id, message.from_)
         return progress
 
-    # These methods handle the leader's timers and leadership transfers.
-
     def _handle_heartbeat_timer(self, _message: Message) -> None:
         self.broadcast_heartbeat()
 
@@ -1170,8 +1175,6 @@ class Raft:
         else:
             self.send_append(transferee)
 
-    # These methods handle linearizable reads on the leader.
-
     @property
     def _has_committed_in_term(self) -> bool:
         # Until the leader has committed in its term, its commit index may be lower than what
@@ -1226,8 +1229,6 @@ class Raft:
                 )
             )
 
-    # These methods record which entries have been applied.
-
     def _record_applied_index(self, index: int, size: int) -> None:
         # Never lower the applied index, because a snapshot may have replaced the entries that were
         # being applied.
@@ -1258,8 +1259,6 @@ class Raft:
     def _record_applied_snapshot(self, snapshot: Snapshot) -> None:
         self.log.unstable.stable_snapshot_to(snapshot.index)
         self._record_applied_index(snapshot.index, 0)
-
-    # These methods change the cluster's membership.
 
     def _make_config_changer(self) -> confchange.Changer:
         return confchange.Changer(
@@ -1304,11 +1303,13 @@ class Raft:
         if self.role is not Role.LEADER or not conf_state.voters:
             return conf_state
         if self.maybe_commit():
-            # The new, smaller quorum already has more entries than were committed.
+            # The membership change has advanced the commit index, for example because a lagging
+            # voter was removed. Start the reads that were waiting for a commit, and tell the peers.
             self._release_reads_before_commit()
             self.broadcast_append()
         else:
-            # New members get their first append immediately, not at the next heartbeat.
+            # Send log entries to newly added members now, instead of making them wait for the next
+            # heartbeat.
             for peer in progress:
                 if peer != self.id:
                     self.maybe_send_append(peer, send_if_empty=False)

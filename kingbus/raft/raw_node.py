@@ -100,18 +100,17 @@ class RawNode:
         for change in changes:
             raft.apply_conf_change(change.as_v2(), 0)
 
-    # The caller feeds time, messages and proposals to Raft through these methods.
-
     def tick(self) -> None:
         """Advance the node's logical clock by one tick."""
         self._raft.log.is_unreadable = False
         self._raft.tick()
 
     def step(self, message: Message) -> None:
-        """Process a message from a peer or from a storage task.
+        """Process a Raft message from another node, or the response of a local task that has
+        written or applied log entries.
 
-        Raises StepLocalMessageError, StepPeerNotFoundError, MalformedMessageError, and
-        ProposalDroppedError for a forwarded proposal.
+        Raises StepLocalMessageError, StepPeerNotFoundError or MalformedMessageError for an invalid
+        message, and ProposalDroppedError if a forwarded proposal is refused.
         """
         kind = message.type
         if message.from_ not in STORAGE_THREADS:
@@ -126,21 +125,25 @@ class RawNode:
         self._raft.step(message)
 
     def campaign(self) -> None:
-        """Start an election."""
+        """Make this node start a Raft election now, without waiting for its election timeout."""
         self._raft.step(Message(MessageType.HUP, from_=self._raft.id))
 
     def propose(self, data: bytes | Entry, checksum: int | None = None) -> int:
-        """Propose one entry; returns its index, or 0 if it was forwarded.
+        """Propose a new Raft log entry. On the leader, return the entry's log index. On a follower,
+        forward the proposal to the leader and return 0.
 
-        An Entry as `data` sets type, data and checksum. Raises ProposalDroppedError.
+        If `data` is an Entry, its type, data and checksum are used. Raises ProposalDroppedError if
+        the proposal is refused.
         """
         entry = data if isinstance(data, Entry) else Entry(0, 0, EntryType.NORMAL, data, checksum)
         return self._propose(entry, self._raft.id)
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> int:
-        """Propose a configuration change, as `propose`.
+        """Propose a change of the Raft membership. Return the index of its log entry, or 0 if the
+        proposal was forwarded to the leader.
 
-        A change that is not allowed now is replaced by an empty normal entry.
+        If the change is not allowed now, for example because another change is pending, the leader
+        appends an empty entry instead. Raises ProposalDroppedError.
         """
         return self._propose(Entry(0, 0, change.entry_type, change.encode()), NONE)
 
@@ -169,9 +172,11 @@ class RawNode:
         self._raft.step(Message(MessageType.FORGET_LEADER))
 
     def read_index(self, context: bytes) -> None:
-        """Ask for a read index; the answer is a ReadState with this context in a later Ready.
+        """Request the Raft log index that must be applied before a linearizable read. A later
+        `Ready` contains the answer, as a `ReadState` with this `context`.
 
-        There is no answer without a leader, or if the leader changes: ask again.
+        No answer comes if there is no leader or the leader changes, so the caller must be prepared
+        to ask again.
         """
         self._raft.step(Message(MessageType.READ_INDEX, context=context))
 
@@ -184,8 +189,6 @@ class RawNode:
         that it sends.
         """
         self._raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
-
-    # These methods tell the caller what to write, send and apply.
 
     def has_ready(self) -> bool:
         """Return whether Raft has anything for the caller to write, send or apply, which `ready()`
@@ -313,12 +316,13 @@ class RawNode:
             )
 
     def _build_append_response(self, snapshot: Snapshot | None) -> Message:
-        """Build the response that tells the core up to which entry its log is durable.
+        """Build the message with which the storage task will tell Raft up to which log entry a
+        write has reached the disk.
 
-        The response carries the current term. If the term rises before it arrives, it is ignored,
-        because the entries may have been replaced by other entries with the same indexes (and,
-        after two more terms, even restored). Each later write sends another response for all
-        unstable entries.
+        The message carries the current term, and Raft ignores it if the term has risen by then,
+        because a new leader may have replaced the entries (and a later leader may even have
+        restored them). Nothing is lost that way: each later write reports on all entries that are
+        not yet known to be on disk.
         """
         raft = self._raft
         response = Message(
@@ -345,8 +349,6 @@ class RawNode:
         steps, self._steps_on_advance = self._steps_on_advance, []
         for message in steps:
             self._raft.step(message)
-
-    # These methods and properties report the node's status.
 
     def status(self) -> Status:
         """Return a copy of the node's complete status."""
@@ -397,7 +399,7 @@ class RawNode:
 
     @property
     def term(self) -> int:
-        """The current term."""
+        """This node's current Raft term, which increases with each election."""
         return self._raft.term
 
     @property
@@ -412,12 +414,16 @@ class RawNode:
 
     @property
     def is_learner(self) -> bool:
-        """True if this node is a learner."""
+        """Whether this node is a Raft learner, which receives the log but does not count towards
+        any majority.
+        """
         return self._raft.is_learner
 
     @property
     def committed(self) -> int:
-        """The highest index known to be committed."""
+        """The highest Raft log index that this node knows to be committed, that is, stored by a
+        majority.
+        """
         return self._raft.log.committed
 
     @property

@@ -17,7 +17,8 @@ No node has that many clients.
 
 @dataclass(frozen=True, slots=True)
 class PendingRead:
-    """A read request from the node `from_`. Once leadership is confirmed, it may read the state at
+    """A linearizable read request from the node `from_` that waits for a majority to confirm that
+    this node is still the Raft leader. The reader may proceed once it has applied the log up to
     `index`.
     """
 
@@ -68,7 +69,10 @@ class ReadOnly:
         self._pending.append(read)
 
     def acknowledge(self, peer: int, context: bytes) -> None:
-        """Record that the peer answered a heartbeat with this context."""
+        """Record a peer's response to the leader's heartbeat. `context` holds the number of the
+        newest read request at the time of the heartbeat, and the response confirms the leadership
+        for all requests up to that number.
+        """
         if len(context) != CONTEXT_SIZE:
             return
         sequence = min(int.from_bytes(context, "little"), self.last_sequence)
@@ -82,7 +86,9 @@ class ReadOnly:
     def release(
         self, quorum: Callable[[Callable[[int], int | None]], int], own_id: int
     ) -> list[PendingRead]:
-        """Remove and return the requests that a quorum acknowledged, counting this node."""
+        """Remove and return the linearizable read requests for which a majority of voters,
+        including this leader, has confirmed the leadership by answering a heartbeat.
+        """
         if not self._pending:
             return []
         self._acknowledged[own_id] = self.last_sequence

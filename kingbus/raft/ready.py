@@ -14,7 +14,9 @@ from kingbus.raft.types import NONE, Entry, HardState, Message, Snapshot
 
 
 class Role(Enum):
-    """The role of a node."""
+    """A node's role in the Raft algorithm. A pre-candidate is asking the others whether it could
+    win an election, before it starts one.
+    """
 
     FOLLOWER = "StateFollower"
     CANDIDATE = "StateCandidate"
@@ -27,7 +29,9 @@ class Role(Enum):
 
 @dataclass(frozen=True, slots=True)
 class SoftState:
-    """State that need not be stored: the leader, and the node's role."""
+    """The part of a node's Raft state that is not written to disk: the id of the known leader, and
+    the node's own role.
+    """
 
     leader_id: int = NONE
     role: Role = Role.FOLLOWER
@@ -35,8 +39,8 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """The answer to a read-index request: the request `context` may read once `index` is
-    applied.
+    """Raft's answer to a linearizable read request. The reader that sent `context` may read the
+    state once the log has been applied up to `index`.
     """
 
     index: int

@@ -1,16 +1,21 @@
-"""The steady path of the core: what `step` and `ready` do for one entry while nothing changes.
+"""A fast path through Raft for the usual case: one entry is replicated while the leader and the
+membership stay the same. It does the work of `RawNode.step` and `RawNode.ready` with far fewer
+calls.
 
-Each method first checks that nothing is unusual: same term and leader, the entry at the end of the
-log, nothing waiting for a Ready. Otherwise it changes nothing, and the host calls `step` or
-`propose`. The result is the state that those would reach, so a host may choose anew for every
-message. It needs asynchronous storage writes, and must have no write of its own under way.
+Each method first checks that the term and leader are unchanged, that the entry is at the end of the
+log, and that no output is waiting to be fetched. Otherwise it changes nothing, and the caller uses
+`RawNode.step` or `RawNode.propose`. Both paths reach the same state, so the caller may choose anew
+for every message. The caller must use asynchronous storage writes, and must have no write of its
+own under way. The order of calls is:
+* On the leader: `propose`, the disk write, then `written` or `late`. For each peer's response,
+  `acknowledge` and then `notices`.
+* On a follower: `append`, the disk write, then `written` or `late`. For each heartbeat,
+  `heartbeat`.
+* If a write ends after `late` was called: `is_unchanged`, and if that is true, `written`.
+* To apply an entry: `next_to_apply`, and afterwards `applied`.
 
-    leader      propose -> (write) -> written | late        acknowledge -> notices
-    follower    append  -> (write) -> written | late        heartbeat
-    both        late -> (write ends) -> is_unchanged -> written
-    both        next_to_apply -> (apply) -> applied
-
-A peer that is not streaming takes the general path by itself: `has_messages` then asks for a Ready.
+Messages for a peer that is behind are queued in the ordinary way, and `has_messages` then tells the
+caller to fetch them with `RawNode.ready`.
 """
 
 from collections.abc import Container
@@ -49,19 +54,21 @@ class SteadyCore:
         # the rest of this path. An entry of the current term is never replaced, so they stay valid
         # for the term.
         self._newest = self._before = _PLACEHOLDER_ENTRY
-        # This is the last term in which this node has committed an entry as leader.
+        # The latest term in which this leader is known to have committed an entry. Raft allows
+        # committing by a count of acknowledgements only after such an entry, and caching the term
+        # saves a log lookup per acknowledgement.
         self._committed_in = 0
-        # This is the id of the node that was leader when the newest entry was appended.
+        # The id of the Raft leader at the time when the newest entry was appended, kept to notice a
+        # change of leader during the entry's disk write.
         self._leader_id = 0
-        # This is the id of the node that sent the last acknowledgement, or 0 if that
-        # acknowledgement advanced the commit index.
+        # Decides which peers `notices` tells about the commit index: all peers if 0 (the commit
+        # index has just advanced), no peer if this is the node's own id, and otherwise only the
+        # peer with this id.
         self._acknowledger = 0
         self.has_messages = False
         """Whether the last call has queued Raft messages that the caller must fetch with
         `RawNode.ready`.
         """
-
-    # These methods append entries.
 
     def propose(self, data: bytes, checksum: int) -> tuple[Entry, list[Message]] | None:
         """Append an entry to the leader's log on the fast path, and return it with the messages to
@@ -109,10 +116,12 @@ class SteadyCore:
         return entry, appends
 
     def append(self, message: Message) -> bool:
-        """Accept the leader's append of at most one entry, or return False if it needs `step`.
+        """On a follower, accept the leader's append message on the fast path, if it has at most one
+        entry and continues the log. Return False, with nothing changed, if the caller must use
+        `RawNode.step` instead.
 
-        `written` returns the acknowledgement for an entry. An empty append is acknowledged by
-        `answer`, if at all.
+        After writing the entry, the caller gets the acknowledgement from `written`. For a message
+        without an entry, it gets the acknowledgement from `answer`.
         """
         raft, log, unstable = self._raft, self.log, self._unstable
         term, last, newest = raft.term, message.index, self._newest
@@ -127,8 +136,8 @@ class SteadyCore:
         ):
             return False
         if unstable.entries:
-            # During a slow write, accept only a new commit index. The write's own acknowledgement
-            # will follow.
+            # An earlier entry is still being written to disk. Accept only a message without entries
+            # that raises the commit index; the leader gets an acknowledgement when the write ends.
             is_last = is_newest and unstable.entries[-1] is newest
             if message.entries or not is_last or message.commit <= log.committed:
                 return False
@@ -160,8 +169,9 @@ class SteadyCore:
         return message.term == self._raft.term and message.from_ == self._raft.leader_id
 
     def answer(self) -> Message | None:
-        """Return the acknowledgement of an empty append, or None while the last entry is being
-        written.
+        """On a follower, return the acknowledgement for a leader's append message that had no
+        entries. Return None while an entry is being written to disk, because that write will be
+        acknowledged instead.
         """
         raft, unstable = self._raft, self._unstable
         if unstable.entries:
@@ -178,11 +188,12 @@ class SteadyCore:
         return HardState(raft.term, raft.vote, self.log.committed)
 
     def written(self) -> Message | None:
-        """Record that the entry from `propose` or `append` is now on disk. Call this only while
-        `is_unchanged` is true.
+        """Record that the Raft log entry from `propose` or `append` has been written to disk. Call
+        this only while `is_unchanged` is true.
 
-        On a follower, returns the acknowledgement to send to the leader. On a leader it returns
-        None, and `notices` may follow.
+        On a follower, return the acknowledgement to send to the leader. On the leader, commit the
+        entry if a majority now has it, and return None; `notices` then gives the messages that
+        announce the commit.
         """
         raft, unstable, index = self._raft, self._unstable, self._newest.index
         unstable.entries, unstable.offset = [], index + 1
@@ -191,8 +202,9 @@ class SteadyCore:
         everybody, voters = raft.progress, raft.configuration.voters.incoming.voters
         own = everybody[raft.id]
         own.match, own.next, own.recent_active = index, index + 1, True
-        # Count votes only for this entry, because all earlier entries were committed when it was
-        # proposed.
+        # Commit the new entry if a majority of the voters has stored it. Earlier entries need no
+        # check, because the fast path proposes an entry only when all earlier entries are
+        # committed.
         votes, self._acknowledger = 0, raft.id
         for voter in voters:
             votes += 1 if everybody[voter].match >= index else -1
@@ -229,13 +241,12 @@ class SteadyCore:
             Message(MessageType.STORAGE_APPEND_RESP, raft.id, APPEND_THREAD, term, term, index),
         ]
 
-    # These methods commit entries.
-
     def acknowledge(self, message: Message) -> bool:
-        """Accept the acknowledgement of a peer that was sent all entries, or return False if it
-        needs `step`.
+        """On the leader, process a peer's acknowledgement on the fast path, and advance the commit
+        index if a majority now has the entry. The caller must then call `notices`.
 
-        After True, the host must call `notices`.
+        Return False if the caller must use `RawNode.step` instead, for example because the peer is
+        behind or has rejected the entry.
         """
         raft, log, unstable = self._raft, self.log, self._unstable
         index, everybody, voters = message.index, raft.progress, raft.configuration.voters
@@ -278,10 +289,11 @@ class SteadyCore:
         return True
 
     def notices(self, unhurried: Container[int]) -> list[Message]:
-        """Return the empty appends that tell peers the new commit index, after `acknowledge` or
-        `written`.
+        """On the leader, return append messages without entries that tell the peers the new commit
+        index. Call this after `acknowledge` or `written`.
 
-        The peers in `unhurried` learn the commit index with the next append or heartbeat instead.
+        The peers in `unhurried` get no such message, and learn the commit index with the next entry
+        or heartbeat.
         """
         raft, unstable, only = self._raft, self._unstable, self._acknowledger
         if only == raft.id:
@@ -306,11 +318,10 @@ class SteadyCore:
         self.has_messages = bool(raft.messages)
         return notices
 
-    # These methods handle heartbeats.
-
     def heartbeat(self, message: Message) -> Message | None:
-        """Accept the leader's heartbeat and return the answer, or return None if it needs
-        `step`.
+        """On a follower, process the Raft leader's heartbeat on the fast path, and return the
+        response to send. Return None if the caller must use `RawNode.step` instead, for example
+        because the term has changed.
         """
         raft, log = self._raft, self.log
         if (
@@ -327,11 +338,12 @@ class SteadyCore:
         )
 
     def heartbeat_response(self, message: Message) -> Message | bool:
-        """Accept the heartbeat response of a peer that was sent all entries, or return False if it
-        needs `step`.
+        """On the leader, process the heartbeat response of a peer that was sent all log entries, on
+        the fast path. Return True if that is all, or an append message without entries that asks
+        for the peer's missing acknowledgement.
 
-        A response that confirms a read always needs `step`. If the peer's acknowledgement is
-        missing, returns the empty append that asks for it.
+        Return False if the caller must use `RawNode.step` instead, as for every response that
+        confirms a linearizable read.
         """
         raft, unstable = self._raft, self._unstable
         progress, term, last = raft.progress.get(message.from_), raft.term, unstable.offset - 1
@@ -353,8 +365,6 @@ class SteadyCore:
             return True
         commit = progress.sent_commit = self.log.committed
         return Message(_APPEND_MESSAGE_TYPE, message.from_, raft.id, term, term, last, [], commit)
-
-    # These methods hand out committed entries to be applied.
 
     def next_to_apply(self) -> Entry | bool:
         """Return the next committed entry if it can be applied on the fast path.
@@ -383,7 +393,10 @@ class SteadyCore:
         return entry if entry.type is _NORMAL_ENTRY_TYPE and entry.term == term else True
 
     def applied(self, index: int, size: int) -> None:
-        """Record that the entry from `next_to_apply`, with `size` bytes of data, was applied."""
+        """Record that the caller has applied the Raft log entry `index`, which it got from
+        `next_to_apply`. The entry's `size` in bytes no longer counts against the leader's limit for
+        uncommitted data.
+        """
         raft, log = self._raft, self.log
         log.applied = log.applying = index
         raft.uncommitted_size = raft.uncommitted_size - size if raft.uncommitted_size > size else 0

@@ -29,7 +29,9 @@ class Storage(Protocol):
     """The read-only interface through which the Raft core accesses the stable log."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return the saved hard state and the initial configuration."""
+        """Return the Raft state with which the node starts: its saved term, vote and commit index,
+        and the saved voters and learners.
+        """
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
@@ -64,7 +66,9 @@ class Storage(Protocol):
 
 
 class MemoryStorage:
-    """A log in memory, for tests and examples."""
+    """An implementation of the Raft log's `Storage` that keeps everything in memory, for tests and
+    examples.
+    """
 
     def __init__(self) -> None:
         self._hard_state = HardState()
@@ -145,7 +149,9 @@ class MemoryStorage:
         return self._snapshot
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot. Raises SnapshotOutOfDateError if it is older."""
+        """Discard all stored Raft log entries, and continue the log after `snapshot`. Raises
+        SnapshotOutOfDateError unless the snapshot is newer than the stored snapshot.
+        """
         if self._snapshot.index and self._snapshot.index >= snapshot.index:
             raise SnapshotOutOfDateError
         self._snapshot = snapshot

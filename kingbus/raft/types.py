@@ -47,7 +47,9 @@ _ENTRY_TYPE_NAMES = ("EntryNormal", "EntryConfChange", "EntryConfChangeV2")
 
 
 class MessageType(IntEnum):
-    """The types of messages; see the comments in etcd's raft.proto."""
+    """The types of Raft messages, both between nodes and within one node. The names and numbers are
+    those of etcd's raft.proto, such as APP for AppendEntries and HUP for "start an election".
+    """
 
     HUP = 0
     BEAT = 1
@@ -109,14 +111,18 @@ RESPONSE_MESSAGES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     )
 )
-"""The message types that are accepted only from a peer in the configuration."""
+"""The Raft message types that are responses. A node refuses such a message if its sender is neither
+a current member of the cluster nor a local storage task.
+"""
 
 
 @dataclass(slots=True)
 class Entry:
-    """One entry of the log.
+    """One entry of the Raft log: a command or a membership change in `data`, with its term and
+    index.
 
-    `checksum` is the CRC32 of `data`, if it is known; the core only passes it on.
+    `checksum` is the CRC32 of `data`, if it is known. The Raft code does not verify it, and only
+    passes it on.
     """
 
     term: int
@@ -165,16 +171,19 @@ class ConfState:
 
     @property
     def members(self) -> frozenset[int]:
-        """All ids in the configuration."""
+        """The ids of all members of the Raft cluster: the voters, the learners, and any voters that
+        an unfinished membership change is removing.
+        """
         return frozenset((*self.voters, *self.learners, *self.voters_outgoing))
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The state of the log up to and including `index`.
+    """A Raft snapshot, which replaces the log entries up to and including `index` with the state
+    that they produced.
 
-    `conf_state` may be newer than `index`: `conf_index` is its own index (0: the same as `index`),
-    and configuration changes at or below it are not applied again.
+    The membership `conf_state` may be newer than `index`. `conf_index` is the log index of that
+    membership (0 means `index`), and membership changes up to that index are not applied again.
     """
 
     index: int = 0
@@ -268,17 +277,24 @@ class ConfChangeV2:
     entry_type: ClassVar[EntryType] = EntryType.CONF_CHANGE_V2
 
     def as_v2(self) -> "ConfChangeV2":
-        """Return this change, which is already in the newer form."""
+        """Return this membership change itself. The method exists so that callers can convert a
+        `ConfChange` and a `ConfChangeV2` in the same way.
+        """
         return self
 
     @property
     def leaves_joint(self) -> bool:
-        """Whether applying this change leaves the joint configuration."""
+        """Whether this Raft membership change ends a joint consensus phase, in which both the old
+        and the new voters must agree. Such a change has no operations.
+        """
         return self.transition is ConfChangeTransition.AUTO and not self.changes
 
     @property
     def enters_joint(self) -> bool:
-        """Whether applying this change enters a joint configuration."""
+        """Whether this Raft membership change begins a joint consensus phase, in which both the old
+        and the new voters must agree. That is so if it has several operations or asks for such a
+        phase.
+        """
         return self.transition is not ConfChangeTransition.AUTO or len(self.changes) > 1
 
     @property
@@ -328,7 +344,9 @@ class ConfChangeV2:
 
 @dataclass(frozen=True, slots=True)
 class ConfChange:
-    """A configuration change of one operation, in its older form."""
+    """A Raft membership change that adds, removes or updates a single node, in etcd's original
+    format. `ConfChangeV2` is the newer format, which allows several operations.
+    """
 
     type: ConfChangeType
     node_id: int
@@ -372,7 +390,7 @@ class ConfChange:
                 case 4, bytes():
                     context = value
                 case _:
-                    pass  # Unknown fields are ignored.
+                    pass  # Skip protobuf fields that this version does not know.
         return cls(kind, node_id, context, change_id)
 
 
@@ -490,7 +508,7 @@ def _decode_single_conf_change(data: bytes) -> ConfChangeSingle:
             case 2, int():
                 node_id = value
             case _:
-                pass  # Unknown fields are ignored.
+                pass  # Skip protobuf fields that this version does not know.
     return ConfChangeSingle(kind, node_id)
 
 

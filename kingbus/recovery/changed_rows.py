@@ -49,7 +49,10 @@ class Event(NamedTuple):
 
 @dataclass(slots=True)
 class _RowsOfOneDefinition:
-    """The rows that were logged under one definition of the table."""
+    """The tracked rows of a table that were logged with the same column layout, that is, without an
+    ALTER TABLE in between. They are kept so that later row events that change the same rows can be
+    recognized.
+    """
 
     table: TableRows
     form: RowImageLayout
@@ -59,7 +62,9 @@ class _RowsOfOneDefinition:
     events would exceed the memory limit.
     """
     changes: list[ColumnChange] | None = None
-    """The column changes since these rows were logged; None if the table was not altered."""
+    """The columns that ALTER TABLE statements have added, dropped or modified since these rows were
+    written to the binlog, or None if the table has not been altered since.
+    """
     is_converted: bool = False
     """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
     views: dict[RowImageLayout, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
@@ -69,7 +74,10 @@ class _RowsOfOneDefinition:
 
 
 class ChangedRows:
-    """A set of rows of one table in which the source differs from the restored server."""
+    """Tracks the rows of one table that were changed by transactions which a recovery skips, and so
+    differ between the source and the restored server. The rows are kept as hashes, by which later
+    row events that touch them are recognized.
+    """
 
     def __init__(self, room: MemoryBudget) -> None:
         self._room = room
@@ -132,9 +140,11 @@ class ChangedRows:
     def _hash_shared_columns(
         self, old: _RowsOfOneDefinition, event: Event
     ) -> dict[_ComparedColumns, set[int]]:
-        """Hash the old rows by the columns that they share with this event.
+        """Make the tracked rows in `old` comparable with a row event from after an ALTER TABLE, by
+        hashing only the columns that both layouts have. Return the hashes for each possible
+        arrangement of those columns.
 
-        The result is empty if the rows cannot be recognized in an event with this column layout.
+        The result is empty if the rows cannot be recognized in the new layout.
         """
         if old.changes is None or old.events is None:
             return {}
@@ -154,7 +164,10 @@ class ChangedRows:
 
 
 def _hash_compared_columns(row: RawValuesByColumn, parts: _ComparedColumns) -> int:
-    """Hash these parts of a row without padding, since CHAR and BINARY are logged without it."""
+    """Hash the columns `parts` of a row image. Trailing spaces and zero bytes are removed first,
+    because the binlog omits the padding of CHAR and BINARY values, and an ALTER TABLE may have
+    changed a column's type.
+    """
     return hash(tuple((value := row[at]) and value[:size].rstrip(b" \0") for at, size in parts))
 
 
@@ -196,8 +209,9 @@ def _column_orders_after_change(
 def _find_comparable_columns(
     order: _ColumnOrder, old: _RowsOfOneDefinition, event: Event
 ) -> tuple[_ComparedColumns, _ComparedColumns] | None:
-    """Return the comparable parts of a former and a later row image, or None if the types do not
-    fit.
+    """Return the columns by which rows from before an ALTER TABLE can be compared with rows in
+    `event`: once as indexes in the old layout, and once in the new. `order` gives the assumed old
+    index of each new column. Return None if the column types contradict that order.
     """
     had, has = (int.from_bytes(form[1], "little") for form in (old.form, event.images.form))
     modified = sum(bool(change.old and change.spec) for change in old.changes or ())

@@ -45,8 +45,9 @@ from kingbus.statements.statement import (
 )
 
 ROWS_MAX: Final = 1_000_000
-"""The most rows that are tracked individually, which take about 70 MB. Beyond that, every row of
-the table counts as changed.
+"""The maximum number of rows changed by skipped transactions that a recovery plan tracks
+individually, which takes about 70 MB. Beyond this limit, every later change of the table counts as
+depending on the skipped transactions.
 """
 _BUFFERED_BYTES_MAX: Final = 32 << 20
 
@@ -73,7 +74,10 @@ class Dependence(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Dependency:
-    """How one transaction depends on left-out transactions, whose GTIDs are in `causes`."""
+    """Describes how one later transaction depends on the transactions that a recovery skips: how
+    certainly, by which kind of change, and in which tables. `causes` has the GTIDs of the skipped
+    transactions concerned.
+    """
 
     dependence: Dependence = Dependence.NONE
     kind: str = ""
@@ -97,8 +101,8 @@ class _TableDifference:
     is_blurred: bool = False
     """Whether any row may differ, because the changed rows could not be tracked individually."""
     is_vacated: bool = False
-    """Whether the table with this name was renamed. A new table with the name may be a copy of
-    it.
+    """Whether the differing table that had this name has since been renamed. A new table that is
+    created under this name may be a copy of the renamed table, and so differ from the source's too.
     """
     changed: ChangedRows
     """The rows that differ because skipped transactions have updated or inserted them at the
@@ -177,7 +181,8 @@ class DependencyTracer:
         for name, trace in self._traces.items():
             self._record_dependence(Dependence.DEPENDENT, "", name, trace)
 
-    # -- traces -------------------------------------------------------------------------------
+    # The following methods keep track of the tables in which the restored server would differ from
+    # the source.
 
     def _differences_of_table(self, name: Table) -> list[_TableDifference]:
         found = self._by_name.get(name)
@@ -218,7 +223,8 @@ class DependencyTracer:
             return self._only.may_match_in_database(name.schema)
         return self._only.matches(name.schema, name.name)
 
-    # -- rows ---------------------------------------------------------------------------------
+    # The following methods check whether a row event depends on the transactions that the recovery
+    # skips.
 
     def _trace_row_event(self, table: TableRows, event: bytes, *, is_whole: bool) -> None:
         name, kind = Table(table.schema, table.name), ROW_EVENTS[event[4]]
@@ -236,8 +242,9 @@ class DependencyTracer:
             found = self._row_event_dependence(trace, kind, images() if is_asked else None)
             self._record_dependence(found, kind, name, trace)
         for trace in self._read:
-            # Mark the transaction as doubtful if its rows were computed from another table that
-            # differs from the source's.
+            # This transaction's statement read another table that skipped transactions have
+            # changed, as in INSERT ... SELECT. Its rows may be based on those changes, so mark it
+            # as possibly dependent.
             if not any(trace is own for own in traces):
                 self._record_dependence(Dependence.DOUBTFUL, kind, name, trace)
 
@@ -275,7 +282,8 @@ class DependencyTracer:
             trace.is_blurred |= not trace.changed.add(event, places)
         return Dependence.DEPENDENT
 
-    # -- statements ---------------------------------------------------------------------------
+    # The following methods check whether an SQL statement depends on the transactions that the
+    # recovery skips.
 
     def _trace_statement(self, found: Statement, *, is_whole: bool) -> None:
         self._read = []
@@ -317,8 +325,9 @@ class DependencyTracer:
                     other.is_reshaped |= trace.is_reshaped
 
     def _follow_migration(self, found: Statement) -> bool:
-        """Follow a DDL statement if it keeps the rows of all differing tables, and return whether
-        it does.
+        """Return whether a later DDL statement is a harmless ALTER, RENAME, index or trigger
+        change, which keeps the rows of all tables that differ from the source's. If so, update the
+        tracked tables' names and columns.
         """
         names = [name for name in self._traces if found.may_change_table(name)]
         is_migration = found.verb in {"ALTER", "RENAME"} or found.object in {"INDEX", "TRIGGER"}
@@ -362,7 +371,10 @@ class DependencyTracer:
         self._by_name.clear()
 
     def _note_indirect_writes(self, found: Statement, *, is_whole: bool) -> None:
-        """Record the tables through which a left-out statement may have changed other tables."""
+        """For an SQL statement that the recovery skips, record the tables that it writes or reads.
+        Any of them may be a view or have triggers, through which the statement changed further
+        tables. If the statement calls a function or cannot be analyzed, any table may be affected.
+        """
         reach = reach_of(found)
         for name in (*(found.tables if found.kind != DDL else ()), *reach.sources):
             self.left_out_changes[STATEMENT, name] = None
@@ -398,7 +410,8 @@ class DependencyTracer:
 
 
 class ChainTracer(DependencyTracer):
-    """A tracer that also leaves out each dependent transaction, and so finds indirect dependents.
+    """Finds the transactions that depend on a recovery's skipped transactions directly or
+    indirectly, by treating each dependent transaction as skipped too.
 
     It can miss dependents if it receives only part of a transaction, or if a transaction is too
     large to buffer.
@@ -434,10 +447,12 @@ def _statement_dependence(trace: _TableDifference, found: Statement) -> Dependen
 
 
 def _logged_write_dependence(trace: _TableDifference, kind: str) -> Dependence:
-    """Decide how a change that is logged as a statement depends on the left-out transactions.
+    """Decide whether a later write that is logged as an SQL statement depends on the skipped
+    transactions that changed its table.
 
-    The server runs the statement again, so the statement does not bring any of the source's rows
-    with it.
+    The restored server runs the statement on its own rows, so the statement cannot bring skipped
+    values back, but its result may differ. It is certainly dependent only if it is DDL or the
+    table's definition differs.
     """
     if trace.is_reshaped or kind == DDL:
         return Dependence.DEPENDENT

@@ -42,8 +42,9 @@ from kingbus.search.scanner import TRANSACTIONS_PER_YIELD, iter_event_data
 from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
 SEARCHED_TABLES_MAX: Final = 20
-"""The number of tables above which reading every transaction is cheaper than searching for each
-table.
+"""When a recovery's skipped transactions affect more than this many tables, the search for
+dependent transactions reads every transaction. That is then cheaper than filtering the binlog once
+for each table.
 """
 _INDIRECT_SEARCH_SECONDS_MAX: Final = 60.0
 
@@ -63,9 +64,10 @@ class DependentTransaction:
 
 @dataclass(slots=True, kw_only=True)
 class Dependents:
-    """The GTIDs of all dependent and all doubtful transactions.
+    """The GTIDs of the later transactions that depend on the transactions which a recovery skips
+    (`dependent`), or whose result may differ without them (`doubtful`).
 
-    `listed` has details of the first few of each kind, in log order.
+    `listed` has details of the first few of each kind, in binlog order.
     """
 
     dependent: GtidSet = field(default_factory=GtidSet)
@@ -100,9 +102,10 @@ async def find_transitive_dependents(
     *,
     may_have_ddl: bool = True,
 ) -> GtidSet:
-    """Find the direct and indirect dependents of `left_out`.
+    """Return the GTIDs of all transactions up to `end` that depend on the skipped transactions
+    `left_out`, directly or through other dependent transactions. An operator can skip these too.
 
-    Return an empty set if there are too many, or if the search takes too long.
+    Return an empty set if there are too many to list, or if the search takes too long.
     """
     chain = GtidSet()
 
@@ -189,8 +192,9 @@ class _TracerFeeder:
         return any(may_match(each, contents) for each in wanted)
 
     def _search_criteria(self) -> list[SearchCriteria] | None:
-        """Return search criteria for the transactions that may concern the tracer, or None if all
-        may.
+        """Return search criteria that match the transactions which write or mention a table
+        affected by the skipped transactions. Return None if every transaction must be read, because
+        too many or unknown tables are affected.
         """
         tables = self._tracer.tables
         if len(tables) > SEARCHED_TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):

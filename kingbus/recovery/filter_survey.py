@@ -62,12 +62,13 @@ class TableFilterSurvey:
     """
     refused: dict[str, FilterDecision] = field(default_factory=dict)
     definitions: dict[str, str] = field(default_factory=dict)
-    """Maps each object whose changes are not applied, such as `view shop.totals`, to its last
-    change's GTID.
+    """The views, stored programs and foreign keys whose changes the recovery's table filter drops.
+    Each description, such as `view shop.totals`, maps to the GTID of the object's last change.
     """
     parents: dict[str, bool] = field(default_factory=dict)
-    """The unlisted parent tables whose foreign keys make the filter refuse a transaction. Each
-    pattern maps to whether the surveyed transactions create that table.
+    """The tables that `--only` does not list, but to which a listed table's foreign key refers, so
+    that the filter refuses a transaction. Each table's pattern maps to whether the recovered
+    transactions create that table.
     """
     other_names: dict[str, tuple[str, bool]] = field(default_factory=dict)
     """The unlisted names from or to which a listed table is renamed. Each pattern maps to the GTID
@@ -86,20 +87,24 @@ class TableFilterSurvey:
     incomplete, or an empty string.
     """
     new_schemas: set[str] = field(default_factory=set)
-    """The schemas that the surveyed transactions create, in lower case."""
+    """The lower-case names of the schemas that the recovered transactions create, and that the
+    restored backup therefore need not contain.
+    """
     checksum_tables: dict[str, str] = field(default_factory=dict)
-    """Maps each existing table to which pt-table-checksum writes to the GTID of the first such
-    write. These writes are left out, which is correct only if the table has no trigger.
+    """Maps each pre-existing table in which pt-table-checksum stores its results to the GTID of the
+    first such write. A recovery of selected tables skips these writes, which is correct only if
+    that table has no trigger.
     """
 
 
 async def predict_filter_effects(
     log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> TableFilterSurvey:
-    """Run the filter on the statements of these transactions, and follow renames to the end of the
-    log.
+    """Predict what the table filter `patterns` (`--only`) will do when a recovery applies the
+    transactions `gtids`, by running the filter on their SQL statements. Table renames are followed
+    past the recovery's `end`, up to the newest transaction.
 
-    Raises PurgedWhileReadingError, InstallingError and StoreError.
+    Raises PurgedWhileReadingError, SnapshotInstallingError and StoreError.
     """
     reader = _SurveyBuilder(patterns, gtids)
     await read_log_from_gtids(
@@ -178,7 +183,9 @@ class _SurveyBuilder:
             self._last = batch.transaction_before(row.row.packets) or self._last
 
     def peek(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
-        """Set `has_later_rename` if these parts rename a table from or to a listed name."""
+        """Set `has_later_rename` if these batches of binlog events, which follow the recovery's end
+        point, rename a table from or to a name that the table filter lists.
+        """
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         relevant = Prefilter(SearchCriteria(kind=DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
@@ -192,8 +199,9 @@ class _SurveyBuilder:
                         self.has_later_rename = True
 
     def continue_after_end(self, later: GtidSet) -> None:
-        """Continue with the transactions after the recovery's end, of which only the renames
-        matter.
+        """Switch from scanning the recovered transactions to scanning `later`, the transactions
+        after the recovery's end point. From now on, only table renames are recorded, to find each
+        recovered table's current name.
         """
         self._gtids, self._end, self._last = later, self._history.now, None
 

@@ -43,7 +43,10 @@ def named(gtids: GtidSet) -> str:
 
 
 def listed(gtids: GtidSet) -> list[str]:
-    """Format a GTID set as a list for the API, whose items `transactions` can parse."""
+    """Format a GTID set as a list of strings for the admin API: one string per GTID, or a single
+    string for the whole set if it has more than `SKIPPED_INDIVIDUALLY_MAX` transactions. The
+    function `transactions` parses each string.
+    """
     return (
         [format_transaction_set(gtids)]
         if has_too_many_to_list(gtids)

@@ -28,16 +28,16 @@ from kingbus.state.gaps import purged_before_first_file
 from kingbus.texts import escape_and_truncate
 
 SKIPPED_INDIVIDUALLY_MAX: Final = 100
-"""The most transactions that are left out individually, each with its own stop and statements in
-the plan. Larger numbers are left out as one set.
+"""A recovery plan lists up to this many skipped transactions (`--without`) individually, each with
+its own stopping point and SQL statements. A larger number is skipped as one GTID set.
 """
 APPLIED_TRANSACTIONS_PER_SECOND: Final = 2000
 """How many small transactions a server with two processors and durable settings applies per
 second.
 """
 APPLIED_BYTES_PER_SECOND: Final = 20 << 20
-"""The bytes of large transactions applied per second. Both rates serve only for an initial
-estimate.
+"""The assumed rate, in bytes per second, at which a restored server applies large transactions. It
+is used only to estimate a recovery's duration in advance.
 """
 
 
@@ -93,7 +93,9 @@ class Plan:
 
     @property
     def size(self) -> int:
-        """About how many bytes of the log are applied."""
+        """The approximate number of binlog bytes that the restored server must apply in this
+        recovery.
+        """
         return sum(part.size for part in self.parts)
 
     @property
@@ -244,8 +246,9 @@ def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) ->
 
 
 def _list_file_parts_to_apply(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
-    """List the parts of files to apply. A file that also has other transactions counts in
-    proportion.
+    """List the binlog files that contain the transactions `needed`, oldest first, each with the
+    approximate bytes to apply. If a file also has other transactions, its size is scaled by the
+    share of needed transactions.
     """
     found: list[FilePart] = []
     files = [file for file in state.files if file.ordinal <= end.ordinal]

@@ -25,17 +25,20 @@ ROWS_PER_READ = 1000
 
 
 class StateDiffersError(StorageError):
-    """The database does not agree with the log."""
+    """A node's state database differs from the state that results from applying the node's Raft log
+    again.
+    """
 
     hint = f"kingbus storage repair, or {REPLACE_MEMBER_ADVICE}"
 
 
 def check_state(database: StateStore, log: LogStore) -> Iterator[tuple[int, int]]:
-    """Compare the database with the log for each channel, yielding the index reached and the last
-    index.
+    """Verify a stopped node's state database, by applying its Raft log again in memory and
+    comparing the results, for each replication channel. Yield (current index, last index) pairs for
+    a progress display.
 
-    This call blocks. Raises StateDiffersError at the first difference, and the errors of the
-    stores.
+    This call blocks. Raises StateDiffersError at the first difference, and passes on storage
+    errors.
     """
     applied = database.applied()
     if applied > log.last_index() or applied + 1 < log.first_index():
@@ -61,7 +64,9 @@ def _check_channel(
             raise StateDiffersError(f"the stored relay state contradicts itself: {error}") from None
     if stored.index > applied:
         if record is not None and record.version >= CHANNELS_VERSION:
-            return  # A snapshot brought this channel ahead of the applied index.
+            # This channel's state came from a snapshot that is ahead of the applied entries, so it
+            # cannot be checked.
+            return
         raise StateDiffersError(
             f"the database's checkpoint is at index {stored.index}, "
             f"beyond its applied index {applied}"
@@ -72,8 +77,9 @@ def _check_channel(
 
 
 def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> RelayState | None:
-    """Return the state from which the log can be applied again, or None if no such state is
-    stored.
+    """Return the relay state from which the stored Raft log can be applied again: an empty state if
+    the log is complete, or else the state saved at the start of the oldest binlog file. Return None
+    if the log was compacted and the channel has no binlog file.
     """
     if log.first_index() == 1:
         return RelayState(channel=stored.channel)
@@ -112,8 +118,8 @@ def _replay_and_compare(
 
 
 def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
-    """Apply an entry to `state` as every node does. Returns the changes, or None if it holds no
-    command.
+    """Apply one Raft log entry to the relay state `state` in memory, in the same way as a running
+    node. Return the resulting database changes, or None if the entry holds no valid command.
     """
     if entry.type is not EntryType.NORMAL or not entry.data:
         state.skip(entry.index)
@@ -127,8 +133,8 @@ def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
 
 
 class _RowComparer:
-    """Collects the batch rows rebuilt from the log, and compares them with the database once they
-    are final.
+    """Collects the metadata rows (one per batch of binlog events) that result from applying the
+    Raft log again, and compares them with the node's database once no later entry can change them.
     """
 
     def __init__(self, database: StateStore, first: int, channel: int) -> None:
@@ -171,7 +177,9 @@ class _RowComparer:
             self._next = end
 
     def end(self) -> None:
-        """Raise StateDiffersError if the database has rows beyond those that were compared."""
+        """After the whole Raft log has been compared, raise StateDiffersError if the database
+        describes a further batch of binlog events that the log does not have.
+        """
         beyond = self._database.batch_rows(self._channel, self._next, 1)
         if beyond:
             raise StateDiffersError(

@@ -44,7 +44,9 @@ _BLOOM_FILTER_HASH_BITS: Final = 14
 
 Types = npt.NDArray[np.uint8]
 TableEvent = tuple[bytes, bytes, int]
-"""A schema and a table name, both case-folded, and the type of an event about that table."""
+"""One item of the summary that lets a binlog search skip data: a case-folded schema name, a
+case-folded table name, and the type of a binlog event that occurs for that table.
+"""
 
 
 def build_event_type_mask(*types: int) -> npt.NDArray[np.bool_]:

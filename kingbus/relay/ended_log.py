@@ -145,8 +145,9 @@ class PointInTimeState:
             return row
         if row.cut_position >= self._end.position:
             return None
-        # The cached row only becomes stale if the file's beginning is cut off. Data added after the
-        # end does not affect it.
+        # Reuse the shortened metadata of the recovery's last binlog file. It must be rebuilt only
+        # if a purge has removed the file's beginning, because events that arrive after the
+        # recovery's end point are hidden anyway.
         if self._file is None or self._file[:2] != (row.first_index, row.cut_position):
             self._file = row.first_index, row.cut_position, _ended(row, self._end)
         return self._file[2]
@@ -213,7 +214,9 @@ class PointInTimeLog:
         if row is None:
             return None
         if (file.ordinal, position) >= (self._end.ordinal, self._end.position):
-            position = self._end.position - 1  # Exclude a row that begins exactly at the end.
+            # Search just before the recovery's end point, so that a batch of events that begins
+            # exactly there is not found.
+            position = self._end.position - 1
         found = await self._log.find_row(row, position, joined=joined)
         return None if found is None else (await self._truncate_rows_at_end([found]))[0]
 

@@ -28,7 +28,9 @@ class PastEndError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileChunk:
-    """A piece of a file. `total` is the file's present size, which is final if it is `closed`."""
+    """A range of bytes read from a stored binlog file. `total` is the file's current size in bytes.
+    If `closed` is true, the source has finished the file, so that size is final.
+    """
 
     data: bytes
     total: int
@@ -45,7 +47,9 @@ def iterate_missing_ranges(file: FileRow) -> Iterator[tuple[int, int]]:
 
 
 def count_stored_bytes(file: FileRow) -> int:
-    """Return the number of stored and visible bytes of a binlog file."""
+    """Return how many bytes of a binlog file the relay can serve: the file's size up to its last
+    complete transaction, minus any ranges that are not stored.
+    """
     return file.end_position - sum(end - start for start, end in iterate_missing_ranges(file))
 
 
@@ -94,7 +98,8 @@ class _ChunkReader:
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
         self._log = log
         self._file = file
-        # Each item is a batch, its wanted packets, and the wanted bytes of their events.
+        # The pieces of the requested byte range. Each item has a batch of events, the slice of its
+        # packets that overlaps the range, and the slice of those packets' event bytes to return.
         self._parts: list[tuple[ServedBatch, slice, slice]] = []
 
     async def read(self, start: int, stop: int) -> bytes:
@@ -117,7 +122,10 @@ class _ChunkReader:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
     async def _find_row_at_position(self, position: int) -> Row:
-        """Find the row in which the event that contains `position` begins."""
+        """Return the metadata of the batch of events in which the event that contains the binlog
+        `position` begins. Raises PurgedWhileReadingError if that part of the file is no longer
+        stored.
+        """
         row = await self._log.find_row(self._file, position, joined=True)
         if row is not None and row.row.begins_in_event:
             row = await self._log.find_row(self._file, row.row.start_position)
@@ -142,7 +150,9 @@ class _ChunkReader:
         """
         inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
         if inside:
-            # The row has only the middle of one event, which may have begun gigabytes earlier.
+            # This batch holds only a middle piece of one large event, so its binlog positions do
+            # not show its length. Compute its end from its size, and do not read it if it lies
+            # before the requested range.
             end = at + row.row.bytes - PACKET_HEADER_BYTES * row.row.packets
             if end <= start:
                 return end

@@ -56,10 +56,11 @@ async def find_gtid_position_before(
 
 
 async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int]]:
-    """Return the last GTID of each domain in the walked rows.
+    """Map each MariaDB replication domain to its last (server id, sequence number) in the part of a
+    binlog file that `walk` covers.
 
-    The batches are read, because a row's GTID set does not show the order of different servers'
-    transactions.
+    The last batch of each domain is read, because the GTID set in a batch's metadata does not show
+    the order of different servers' transactions.
     """
     newest: dict[int, Row] = {}
     while (row := await walk.next_row()) is not None:

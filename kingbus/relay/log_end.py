@@ -11,23 +11,25 @@ from kingbus.relay.served_rows import decode_cached_gtid_set
 
 
 def last_commit_second(file: FileRow) -> int:
-    """Return the time of a binlog file's last transaction according to its row, or 0 if it has
-    none.
+    """Return the commit time in seconds of a binlog file's last transaction, from the file's
+    metadata, or 0 if the file has no transaction.
 
-    As in `recovery.commit_times`, a commit time is capped at the time at which the transaction was
-    received.
+    The time is capped at the moment when the relay received the transaction, in case the source's
+    clock is ahead.
     """
     return min(file.last_time, file.last_received or file.last_time)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEnd:
-    """The end of the log right after a transaction.
+    """A point in the binlog right after a transaction, such as the point at which a point-in-time
+    recovery stops.
 
-    `ordinal` and `file` (the served name) are those of the file with that transaction, `position`
-    is the end of the transaction, and `executed` is the GTID set executed up to there. `time` is
-    the transaction's time in seconds; 0 if unknown. `fallen` is as in the relay state; it is not
-    stored, because no recovery has such an end.
+    `ordinal` is the number of the binlog file with that transaction, and `file` is the name under
+    which the relay serves it. `position` is the end of the transaction, and `executed` is the GTID
+    set up to there. `time` is the transaction's time in seconds, or 0 if unknown. `fallen` has the
+    last GTIDs of MariaDB domains whose sequence numbers have gone backwards; it is not stored,
+    because no recovery ends at such a point.
     """
 
     ordinal: int
@@ -38,7 +40,9 @@ class LogEnd:
     fallen: str = ""
 
     def to_record(self) -> command_pb2.LogEnd:
-        """Convert this end to the protobuf message that is stored in the log."""
+        """Convert this end point of a recovery to the protobuf message in which the Raft log stores
+        it.
+        """
         return command_pb2.LogEnd(
             file=self.ordinal,
             file_name=self.file,

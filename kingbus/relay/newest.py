@@ -1,4 +1,6 @@
-"""Finds the newest visible transaction, backwards from the end of the log."""
+"""Finds the newest transaction that replicas can read from the relay, by searching the stored
+binlog backwards from its end.
+"""
 
 from dataclasses import dataclass
 
@@ -8,7 +10,8 @@ from kingbus.relay.served_rows import ReadableBinlog
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewestTransaction:
-    """The newest transaction: it begins at `position` of `file`, and no other begins before `end`.
+    """The location and GTID of the newest transaction in the relay's binlog. The transaction begins
+    at `position` of `file`, and no further transaction begins before the position `end`.
 
     `gtid` is "" for an anonymous transaction.
     """
@@ -20,8 +23,8 @@ class NewestTransaction:
 
 
 async def newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
-    """Find the newest visible transaction, or return None if the log has none. Raises
-    PurgedWhileReadingError.
+    """Return the binlog position and GTID of the newest complete transaction that the relay stores,
+    or None if the relay has no transaction. Raises PurgedWhileReadingError.
     """
     for file in log.state.files[::-1]:
         row = await log.find_row(file, file.end_position)

@@ -194,7 +194,8 @@ class SpanSummaryBuilder:
                 partial(self._build_drafts, number, progress, visible, crc, parts)
             )
         except (CompactedError, UnavailableError):
-            return 0  # The entries were purged or replaced meanwhile.
+            # A purge or a snapshot removed the Raft log entries while they were being summarized.
+            return 0
         except FatalStorageError:
             raise
         except StorageError as error:
@@ -206,8 +207,9 @@ class SpanSummaryBuilder:
         size = sum(draft.row.bytes for draft in drafts)
         if progress.newest is not None and progress.newest.first == drafts[0].first:
             size -= progress.newest.row.bytes
-        # Count no backlog after a step that was not full, because any remaining bytes may belong to
-        # the last entry, which cannot be summarized yet.
+        # Estimate the bytes that remain to be summarized. Assume none if this step did not reach
+        # its size limit: any remaining bytes may belong to the newest Raft log entry, which cannot
+        # be summarized yet.
         left = (
             _count_unsummarized_bytes(progress) - size
             if size >= SUMMARY_BYTES_PER_STEP // parts

@@ -14,7 +14,9 @@ from typing import Final
 import trio
 
 THROTTLE_RELEASE_SECONDS: Final = 1.0
-"""After this long without a new entry, readers are no longer slowed down."""
+"""Readers with a backlog, such as lagging replicas, are throttled while semi-sync commits arrive.
+The throttling ends when no new binlog events have arrived for this many seconds.
+"""
 PAUSE_TO_WORK_RATIO: Final = 3
 """When readers are throttled in favour of commits, each pause lasts this many times as long as the
 work before it.
@@ -56,8 +58,8 @@ class Pacing:
 
     def __init__(self) -> None:
         self.applied_bytes = 0
-        """The total bytes of applied batches. The code that applies batches adds to this
-        counter.
+        """The total bytes of binlog events that this node has applied since it started, from which
+        the log's growth rate is computed. `ChannelLog` increases this counter.
         """
         self.are_commits_waiting: Callable[[], bool] = lambda: False
         self._turns = trio.StrictFIFOLock()
@@ -98,7 +100,9 @@ class Pacing:
         return ReaderThrottle(self, free_bytes)
 
     def record_reader_work(self, seconds: float) -> None:
-        """Record that a reader has worked for `seconds`, which delays the next reader."""
+        """Record that a binlog reader has worked for `seconds`. The next throttled reader must wait
+        a multiple of that time, which leaves the processor to semi-sync commits.
+        """
         now = trio.current_time()
         self._next_at = min(
             max(now, self._next_at) + PAUSE_TO_WORK_RATIO * seconds, now + PAUSE_SECONDS_MAX
@@ -109,13 +113,17 @@ class Pacing:
         async with self._turns:
             latest = trio.current_time() + PAUSE_SECONDS_MAX
             await trio.sleep_until(self._next_at)
-            # The previous read may have extended the pause.
+            # Another read may have finished during the first sleep and moved `_next_at` later. Wait
+            # for that too, but no longer than `PAUSE_SECONDS_MAX` in total.
             await trio.sleep_until(min(self._next_at, latest))
             self.record_reader_work(size * LOOP_SECONDS_PER_BYTE)
 
 
 class ReaderThrottle:
-    """One reader's credit of bytes that it may read without waiting; see `Pacing`."""
+    """Throttles one binlog reader, such as a lagging replica, so that it does not delay semi-sync
+    commits. The reader earns a credit of bytes as the log grows, and must wait its turn once the
+    credit is used up.
+    """
 
     def __init__(self, pacing: Pacing, free_bytes: int) -> None:
         self._pacing = pacing

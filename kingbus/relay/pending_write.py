@@ -11,8 +11,9 @@ from kingbus.storage.state_store import StateWrite
 
 
 class PendingWrite:
-    """The pending database changes of one channel. In the resulting write, deletions come before
-    puts.
+    """Collects the database changes from applying consecutive Raft log entries of one replication
+    channel, so that they are stored in a single write. That write performs all deletions before it
+    inserts or replaces rows.
     """
 
     def __init__(self) -> None:
@@ -31,11 +32,14 @@ class PendingWrite:
         # This flag says whether the Raft log entry changed the configuration. It is only set while
         # the object holds a single entry's changes.
         self.configures = False
-        self.removed: Channel | None = None  # Only a write's first entry may remove a channel.
+        # The replication channel that this database write deletes, if any. Only the write's first
+        # Raft log entry may remove a channel.
+        self.removed: Channel | None = None
 
     def of(self, channel: int) -> "PendingWrite":
-        """Return the pending changes of a channel, which for the default channel are this object
-        itself.
+        """Return the object that collects the pending database changes of the replication channel
+        number `channel`, creating it if necessary. For the default channel (0), that is this
+        object.
         """
         if not channel:
             return self
@@ -61,18 +65,25 @@ class PendingWrite:
 
     @property
     def holds(self) -> bool:
-        """Whether there is anything to write besides the applied index."""
+        """Whether this pending database write adds or deletes any metadata of binlog files or event
+        batches, and does not only advance the applied Raft log index.
+        """
         return bool(self.rows or self.files or self.deleted or self.deleted_files)
 
     def takes(self, other: "PendingWrite") -> bool:
-        """Return whether `other` fits into the same write, which can delete only one range, before
-        all puts.
+        """Return whether the later changes in `other` can be stored in the same database write as
+        these changes.
+
+        A write deletes rows before it inserts any, so `other` must not delete rows if this write
+        already changes some. A channel's removal must come first in its write.
         """
         deletes = other.deleted or other.deleted_files
         return not (self.holds and deletes) and not (self.applied and other.removed)
 
     def take(self, other: "PendingWrite") -> None:
-        """Merge the changes of later entries into this write."""
+        """Add the database changes `other`, which come from later Raft log entries, to this pending
+        write. The caller must have checked `takes`.
+        """
         self.applied, self.term = other.applied, other.term
         self.rows.update(other.rows)
         self.deleted = other.deleted or self.deleted

@@ -22,7 +22,10 @@ class Proposal(Protocol):
 
 
 class Leadership(Protocol):
-    """Reports whether this node is the leader and has applied an entry of its own term."""
+    """Tells whether this node is ready to act as the Raft leader, and lets tasks wait for that to
+    begin or end. A new leader is ready once it has applied an entry of its own term, because it has
+    then applied all earlier entries too.
+    """
 
     @property
     def is_ready(self) -> bool: ...
@@ -36,7 +39,10 @@ class Proposer(Protocol):
     """The part of the Raft node that accepts proposals."""
 
     async def propose(self, data: bytes) -> Proposal:
-        """Propose an entry. Waits while too much is uncommitted; raises KingbusErrors."""
+        """Propose `data` as a new Raft log entry, and return an object with which to await the
+        outcome. The call waits while too many bytes are uncommitted, and raises KingbusError if the
+        proposal is refused.
+        """
         ...
 
 
@@ -62,10 +68,11 @@ class Node(Proposer, Protocol):
         ...
 
     def propose_steady(self, data: bytes, settled: Callable[[Proposal], None]) -> Proposal | None:
-        """Propose an entry without waiting, or return None, with nothing changed, if `propose` is
-        needed.
+        """Propose `data` as a Raft log entry on the fast path, without waiting. Return None, with
+        nothing changed, if the caller must use `propose` instead.
 
-        In a cluster of one node, `settled` is called before this method returns.
+        `settled` is called when the entry is applied or lost. In a cluster of one node, that
+        happens before this method returns.
         """
         ...
 

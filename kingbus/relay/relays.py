@@ -54,7 +54,9 @@ CHECKPOINT_ENTRIES: Final = 8192
 a small entry again after a restart takes about 0.1 ms.
 """
 REPLAY_READ_BYTES: Final = 4 << 20
-"""The size of one read while a restart applies the entries after the last checkpoint."""
+"""When a node starts, it applies the Raft log entries after its last saved state again. It reads
+those entries this many bytes at a time.
+"""
 
 COST_BYTES_PER_USER: Final = 600
 """Each user adds this many bytes to the estimated cost of applying a Raft log entry that begins a
@@ -70,7 +72,10 @@ several iterations of the event loop.
 """
 FILE_START_COST_BYTES_MIN: Final = 256 << 10
 CACHED_STATE_HASHES_MAX: Final = 64
-"""The maximum number of requested state hashes that are kept. Some may never be fetched."""
+"""A caller can request the hash of the relay state at a future Raft log index, to compare nodes
+(`digest_at`). At most this many such requests are remembered, because some callers never fetch
+their result.
+"""
 
 CONFIGURATION_COMMAND_KINDS: Final = frozenset(
     {
@@ -86,8 +91,9 @@ CONFIGURATION_COMMAND_KINDS: Final = frozenset(
         "user_changes",
     }
 )
-"""The kinds of command that change configuration, to which a node must react after applying
-them.
+"""The kinds of Raft log commands that change the cluster's configuration, such as users,
+certificates or the source. After applying such a command, a node wakes the tasks that watch the
+configuration.
 """
 
 
@@ -101,7 +107,9 @@ class RelayLoadError(KingbusError):
 
 
 class Database(BatchRows, Protocol):
-    """The part of `StateStore` that `Relays` needs."""
+    """The methods of the node's state database (`StateStore`) that are needed to load the relay
+    state at startup, and to store the results of applying Raft log entries.
+    """
 
     @property
     def path(self) -> Path: ...
@@ -122,8 +130,8 @@ class Log(PacketLog, Protocol):
 
 
 class Relays:
-    """Applies the log to the relays of all channels on a node. Implements
-    `node.machine.StateMachine`.
+    """The node's Raft state machine: applies committed log entries to the stored binlog and state
+    of every replication channel. Implements `node.machine.StateMachine`.
 
     Create it with `load`, which blocks. Call all other methods only on the event loop.
     """
@@ -235,7 +243,9 @@ class Relays:
 
     @property
     def named(self) -> Mapping[str, ChannelLog]:
-        """The logs of the named channels, in the order in which they were added."""
+        """The readable binlog of each replication channel except the default channel, by channel
+        name, in the order in which the channels were added.
+        """
         return {name: self.channels[number] for name, number in self.state.channels.items()}
 
     def _replay_after_checkpoint(self, applied: int) -> None:
@@ -277,11 +287,13 @@ class Relays:
         elif self.state.channels is not self._followed:
             self._create_missing_channels()
 
-    # -- applying ---------------------------------------------------------------------------
+    # The following methods apply committed Raft log entries.
 
     @property
     def applied_index(self) -> int:
-        """The last applied log entry, of any channel."""
+        """The index of the last Raft log entry that this node has applied, whichever replication
+        channel the entry belonged to.
+        """
         return self._applied
 
     def apply(self, batch: AppliedBatch) -> None:
@@ -382,7 +394,9 @@ class Relays:
         return any(config is not None and config.semi_sync for config in configs)
 
     def has_readers(self) -> bool:
-        """Return whether a dump, or another long read, is running on any channel."""
+        """Return whether any replication channel on this node has an active reader, such as a
+        connected replica, a search or an export.
+        """
         for channel in self.channels.values():  # noqa: SIM110 - a generator costs more calls
             if channel.readers:
                 return True
@@ -408,13 +422,16 @@ class Relays:
 
     @property
     def changed(self) -> trio.Event:
-        """The event that is set when configuration is next applied; see `notify`."""
+        """An event that is set when this node next applies a change of the cluster's configuration,
+        or when `notify` is called for another reason such as a new leader.
+        """
         return self._changed.next_change()
 
     def notify(self) -> None:
-        """Wake all tasks that wait for `changed`.
+        """Wake all tasks that are waiting for a change of the cluster's configuration (`changed`).
 
-        Also called for changes outside the log, such as a new leader.
+        This is also called for changes that are not in the Raft log, such as the election of a new
+        leader.
         """
         self._changed.notify()
 
@@ -423,8 +440,9 @@ class Relays:
         self._digest_made.notify()
 
     async def digest_at(self, index: int) -> str | None:
-        """Wait until `index` is applied, and return the state's hash at exactly that index, or None
-        if it was missed.
+        """Wait until this node has applied the Raft log entry `index`, and return the hash of its
+        state at exactly that index, for comparison with other nodes. Return None if the node had
+        already passed that index, or the request was dropped.
         """
         await trio.lowlevel.checkpoint()
         if self._applied == index:
@@ -438,8 +456,9 @@ class Relays:
         return self._digests.get(index) or None
 
     def digest(self) -> str:
-        """Hash the applied state of all channels. Without named channels, this is the default
-        channel's hash.
+        """Return a hash of the current state of all replication channels. Nodes that have applied
+        the same Raft log entries must get the same hash. If only the default channel exists, the
+        result is that channel's own hash.
         """
         own = self.state.digest()
         if len(self.channels) == 1:
@@ -451,7 +470,10 @@ class Relays:
         return whole.hexdigest()
 
     def _write_changes(self, run: PendingWrite, members: Mapping[int, Members]) -> None:
-        """Write the collected changes, with a checkpoint and the membership if they are due."""
+        """Store the changes of the applied Raft log entries in the database in one write, and cache
+        the new binlog events for readers. The write includes any new cluster membership, and a copy
+        of the whole relay state (a checkpoint) if one is due.
+        """
         checkpoint = None
         others: dict[int, StateRecord] = {}
         parts = (run, *run.others.values())
@@ -486,11 +508,11 @@ class Relays:
         )
 
     def _postpone_gtid_compression(self, run: PendingWrite) -> bool:
-        """Schedule the compression of closed files' large GTID sets, and return whether there are
-        any.
+        """If this write changes the binlog files of a channel with a very large GTID set, leave the
+        compression of the closed files' GTID sets for a later iteration of the event loop. Return
+        whether any such work was postponed.
 
-        Such a set is also written in the file's row, which is enough work for one iteration of the
-        event loop.
+        Writing such a set with the file's metadata is already enough work for one iteration.
         """
         heavy = [
             state
@@ -544,7 +566,7 @@ class Relays:
         self._bytes_since_checkpoint = self._entries_since_checkpoint = 0
         return own, others
 
-    # -- installing a snapshot --------------------------------------------------------------
+    # The following methods replace the state with a Raft snapshot from the leader.
 
     def begin_snapshot_install(self) -> None:
         """Cancel the readers of all channels, because a snapshot is about to replace this node's
@@ -557,10 +579,12 @@ class Relays:
     def install(
         self, state: RelayState, *, applied: int = 0, others: Sequence[RelayState] = ()
     ) -> None:
-        """Continue from a snapshot's state, which the database and the log already contain.
+        """Switch to the state of a Raft snapshot that has already been written to the database and
+        the log, and allow reads again.
 
-        `others` are the states of named channels. If there are any, `applied` may be below a
-        state's index.
+        `state` is the default replication channel's state, and `others` are those of the named
+        channels. If there are named channels, a channel's state may be ahead of the log index
+        `applied`.
         """
         left = {0, *state.channels.values(), *(other.channel for other in others)}
         names = {number: name for name, number in self.state.channels.items()}

@@ -25,8 +25,9 @@ PACKET_HEADER_BYTES: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
 
 Span = tuple[int, int, bool]
-"""A range of packets: the first packet, the packet after the last, and whether the range is
-sent.
+"""A range of MySQL packets within a batch of binlog events, as (first packet, packet after the
+last, send). `send` is False if the range is skipped, for example because the replica already has
+those transactions.
 """
 
 
@@ -40,13 +41,14 @@ class TransactionReceiveTimes(NamedTuple):
 
 
 class ServedBatch:
-    """An event batch as readers see it. `packets` are its raw MySQL packets, each with a 4-byte
-    header.
+    """A batch of consecutive binlog events from the Raft log, decoded for replicas, searches and
+    other readers. `packets` holds the events as the raw MySQL packets in which the source sent
+    them, each with its 4-byte header.
     """
 
     def __init__(self, data: bytes | memoryview) -> None:
-        """Wrap an entry's `data`, which is parsed at first use. Use `of` for an already parsed
-        batch.
+        """Wrap the `data` of a Raft log entry that holds binlog events. The data is decoded on
+        first use. If it has been decoded already, use `of` instead.
         """
         self.data = data
         self.size = len(data) + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
@@ -143,15 +145,18 @@ class ServedBatch:
 
     @cached_property
     def _positions(self) -> Numbers:
-        """The position in the file of each packet's event; meaningless for continuations.
+        """For each MySQL packet, the binlog position of the event that begins in it. The value is
+        meaningless for a packet that continues a large event.
 
-        Counted backwards from the end, because the start of a continued event is not stored.
+        The positions are computed backwards from the batch's end position, because the batch may
+        begin in the middle of an event.
         """
         event_bytes = np.diff(self.offsets) - PACKET_HEADER_BYTES - ~self._continuation_mask
         whole = np.cumsum(event_bytes[::-1])[::-1]
         end = self.meta.end_position
         if self.meta.ends_in_event:
-            # The end position does not include an event that continues in the next batch.
+            # The batch ends in the middle of a large event, and `end_position` is the start of that
+            # event. Add the bytes of the event that are in this batch.
             begins = np.flatnonzero(~self._continuation_mask)
             end += int(whole[begins[-1]]) if len(begins) else 0
         return np.asarray(end - whole, dtype=np.int64)
@@ -176,9 +181,10 @@ class ServedBatch:
 
     @property
     def first_byte_position(self) -> int:
-        """The position in the file of the batch's first byte, even in the middle of an event.
+        """The offset in the binlog file of this batch's first byte, even if the batch begins in the
+        middle of a large event.
 
-        An event must begin in the batch: otherwise the position is unknown.
+        At least one event must begin in the batch, because otherwise the offset is unknown.
         """
         assert not self._continuation_mask.all()
         return int(self._positions[0])
@@ -268,7 +274,10 @@ class ServedBatch:
         raise AssertionError("each transaction has a GTID run")
 
     def list_gtid_ranges_before(self, packet: int) -> list[GtidRange]:
-        """List the GTID runs of the transactions that begin before this packet, in log order."""
+        """List the GTIDs of this batch's transactions that begin before packet number `packet`, in
+        binlog order, as ranges of consecutive numbers (UUID, tag, first, last). Anonymous
+        transactions are omitted.
+        """
         runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
         for run in self.meta.gtid_runs:
             count = min(left, run.last - run.first + 1)
@@ -424,7 +433,8 @@ class LargeSemiSyncEvent:
                 return
             self._part[:3] = length.to_bytes(3, "little")
             self._left -= length
-            # Another packet always follows a full packet.
+            # In the MySQL protocol, an event ends with the first packet that is shorter than the
+            # maximum size, even if that packet is empty.
             self.is_done = length < PACKET_PAYLOAD_MAX
             part, self._part = self._part, bytearray(PACKET_HEADER_BYTES)
             yield part

@@ -32,7 +32,9 @@ RECENT_ROWS: Final = 4096
 at most twice as many. That covers seconds at full load, and otherwise minutes.
 """
 SHARED_BYTES: Final = 16 << 20
-"""The size of the cache of decoded batches that all readers share."""
+"""The size limit in bytes of the node's cache of decoded binlog events, which all replicas and
+other readers share so that each batch is read from disk only once.
+"""
 READER_THREADS_MAX: Final = 8
 """The maximum number of threads that read the log at the same time. More would only queue at the
 disk.
@@ -64,7 +66,9 @@ class PacketFile(Protocol):
 
 
 class PurgedWhileReadingError(KingbusError):
-    """The next entry to be read has been purged."""
+    """The binlog events that a reader needs next were purged from this node while it was
+    reading.
+    """
 
 
 class SnapshotInstallingError(KingbusError):
@@ -111,7 +115,9 @@ class Row:
 
     @property
     def first(self) -> int:
-        """The log index of the row's first entry."""
+        """The Raft log index of the first entry in this batch of binlog events. It equals `index`
+        unless the batch merges several entries.
+        """
         return self.joined_from or self.index
 
 
@@ -122,7 +128,10 @@ contents.
 
 
 class ServedState(Protocol):
-    """The part of the relay state that a reader needs. `RelayState` documents the members."""
+    """The read-only view of a replication channel's state that binlog readers need: the stored
+    files, the GTID sets, and the position up to which they may read. `RelayState` documents each
+    member.
+    """
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -177,8 +186,8 @@ class ReadableBinlog(Protocol):
 
 @lru_cache(maxsize=4096)
 def decode_cached_gtid_set(encoded: bytes) -> GtidSet:
-    """Decode a row's GTID set. The result is cached and shared by all readers, so it must not be
-    changed.
+    """Decode the binary GTID set in the metadata of a batch of binlog events. The result is cached
+    and shared by all readers, so the caller must not modify it.
     """
     return GtidSet.decode(encoded) if encoded else GtidSet()
 
@@ -213,8 +222,9 @@ def truncate_row_at_position(row: Row, batch: ServedBatch, position: int) -> Row
 
 
 class RecentRows:
-    """Caches the newest batch rows from the index `first` on, between one and two times RECENT_ROWS
-    of them.
+    """Keeps the metadata of the newest batches of binlog events in memory, so that caught-up
+    replicas need no database query. It has all batches from Raft log index `first` on, and drops
+    the older half when it reaches twice `RECENT_ROWS`.
     """
 
     def __init__(self, first: int) -> None:
@@ -246,7 +256,10 @@ class RecentRows:
         self._rows[at:] = [self._rows[n] for n in keep]
 
     def after(self, index: int, limit: int) -> list[tuple[int, BatchRow]] | None:
-        """Return up to `limit` rows after `index`, or None if some of them are not in memory."""
+        """Return the Raft log index and metadata of up to `limit` batches of binlog events after
+        the log index `index`. Return None if the first of them are too old to be in memory, so that
+        the caller must query the database.
+        """
         if index + 1 < self.first:
             return None
         at = bisect_left(self._indexes, index + 1)
@@ -260,8 +273,8 @@ of several merged entries.
 
 
 class SharedBatches:
-    """A cache of decoded batches for all readers, which evicts the least recently used beyond
-    `bytes_max`.
+    """A cache of decoded batches of binlog events, shared by all readers on a node. When it exceeds
+    `bytes_max` bytes, the least recently used batches are dropped.
     """
 
     def __init__(self, bytes_max: int) -> None:

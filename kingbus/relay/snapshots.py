@@ -29,10 +29,12 @@ _log = get_logger("replication")
 
 
 class RelaySnapshots:
-    """Implements `node.machine.Snapshots` for a relay.
+    """Creates and installs the Raft snapshots of the relay's state, for members that need purged
+    log entries. Implements `node.machine.Snapshots`.
 
-    `installed` is called after the whole state was replaced. `keep` stores the state at the start
-    of the log, from which a lost database is rebuilt; it blocks.
+    `installed` is called after a snapshot has replaced the whole state. `keep` is a blocking
+    function that saves the state at the start of the Raft log, from which a lost database is
+    rebuilt.
     """
 
     def __init__(
@@ -67,11 +69,11 @@ class RelaySnapshots:
         return [state.files[0] for state in states if state.files]
 
     def make(self) -> tuple[int, bytes]:
-        """Build a snapshot: return the index before the oldest file of any channel, and all
-        channels' states.
+        """Build the data of a Raft snapshot. Return the Raft log index just before the oldest
+        stored binlog file, and the serialized state of every replication channel.
 
-        Raises SnapshotTemporarilyUnavailableError before the first file. If only removed channels
-        had files, the snapshot has the current state.
+        Raises SnapshotTemporarilyUnavailableError until the first binlog file has been received. If
+        only removed channels had files, the snapshot has the current state.
         """
         firsts = self._list_oldest_files()
         if not firsts and self._relays.state.removed_channels is None:
@@ -99,12 +101,16 @@ class RelaySnapshots:
         _decode_snapshot(snapshot)
 
     async def begin(self, snapshot: Snapshot) -> None:
-        """Stop all readers, then durably record that an installation has begun."""
+        """Begin installing a Raft snapshot: stop everything that reads binlog events on this node,
+        then record durably in the database that an installation is in progress.
+        """
         self._relays.begin_snapshot_install()
         await self._runner(self._database.begin_snapshot_install, snapshot)
 
     async def finish(self, snapshot: Snapshot) -> None:
-        """Store the snapshot's state, with which the log already agrees, and allow reads again."""
+        """Finish installing a Raft snapshot: store the snapshot's state in the database, and let
+        clients read binlog events again. The Raft log must already match the snapshot.
+        """
         members, record, (state, *others) = _decode_snapshot(snapshot)
 
         def write() -> None:
@@ -117,8 +123,8 @@ class RelaySnapshots:
         self._installed()
 
     async def sync(self) -> None:
-        """Sync the database, and write the `log-start` file from which a lost database can be
-        rebuilt.
+        """Flush the node's state database to disk, and save the state at the start of the Raft log
+        in the `log-start` file. If the database is lost, it is rebuilt from that file and the log.
         """
         await self._runner(self._database.sync)
         if self._keep is not None:
@@ -139,8 +145,9 @@ class RelaySnapshots:
             )
 
     def _start(self) -> Snapshot | None:
-        """Build a snapshot of the log's start, without term and configuration, which the log itself
-        stores.
+        """Build a Raft snapshot of the state just before the oldest stored binlog file, or return
+        None if that state is not available yet. The Raft term and configuration are left empty,
+        because the Raft log stores them itself.
         """
         members = self._database.members()
         try:
@@ -159,8 +166,8 @@ class RelaySnapshots:
 
 
 def _decode_snapshot(snapshot: Snapshot) -> tuple[Members, StateRecord, list[RelayState]]:
-    """Decode a snapshot into its membership, its record and the channels' states, the default
-    channel's first.
+    """Decode a Raft snapshot into the cluster's members, the raw state record, and the state of
+    each replication channel (the default channel first). Raises UnreadableSnapshotError.
     """
     members, encoded = unpack_snapshot(snapshot)
     try:

@@ -1,5 +1,5 @@
-"""Locates the packets of one entry in its segment file, so that they can be sent from there
-unchanged.
+"""Locates the MySQL packets of one Raft log entry in the segment file on disk, so that they can be
+sent to a replica straight from that file.
 
 This module finds where the packets begin in the entry's data, and translates the file's errors. It
 must not depend on sockets, or on whether the packets may be sent unchanged.
@@ -14,7 +14,9 @@ from kingbus.storage.stored_entry import StoredEntry
 
 
 class StoredPackets:
-    """The packets of one batch in its segment file. `length` is their size in bytes."""
+    """The MySQL packets of one Raft log entry, as they lie in a segment file on disk. `length` is
+    their size in bytes.
+    """
 
     def __init__(self, entry: StoredEntry, row: Row) -> None:
         assert entry.index == row.index
@@ -23,8 +25,8 @@ class StoredPackets:
 
     @contextmanager
     def opened(self, *, may_block: bool) -> Iterator[tuple[int, int]]:
-        """Open the segment, and yield its descriptor and the packets' offset; see
-        `served_rows.PacketFile`.
+        """Open the Raft log's segment file, and yield its file descriptor and the offset at which
+        the MySQL packets begin. Implements `served_rows.PacketFile`.
 
         Raises PurgedWhileReadingError or StorageError.
         """

@@ -1,8 +1,8 @@
-"""Iterates over the log and the archive for searches and exports: one file by rows, or many files
-in steps.
+"""Iterates over the binlog events in the local log and the archive, for searches and exports.
+`FileWalk` reads one binlog file, and `FilteredWalk` reads selected parts of many files.
 
-Small entries are joined into spans, and every read yields to commits. This module must not depend
-on what is searched for.
+Small Raft log entries are merged into larger reads, and reading pauses if it would delay semi-sync
+commits. This module must not depend on what is searched for.
 """
 
 from collections import deque
@@ -35,19 +35,19 @@ between steps.
 """
 
 RowFilterPredicate = Callable[[GtidSet, Contents | None], bool]
-"""A function that says whether a reader needs a row or a file, given its GTIDs and its summary, if
-known.
+"""A function that says whether a search must read a batch of binlog events or a whole binlog file.
+The function gets the GTIDs in that part and, if known, a summary of its tables and statements.
 
-The function is called in a thread, in log order, and possibly more than once for the same row.
+The function is called in a thread, in log order, and possibly more than once for the same batch.
 """
 
 
 class FileWalk:
-    """Iterates over the rows of one binlog file, from the entry `first` to the position `end` if
-    they are given.
+    """Iterates over the batches of events in one binlog file, optionally from the Raft log index
+    `first` and up to the binlog position `end`.
 
-    `file` is a copy, because the row of an open file grows. All methods raise
-    PurgedWhileReadingError.
+    The attribute `file` is a copy of the file's metadata, because the original changes while the
+    file grows. All methods raise PurgedWhileReadingError.
     """
 
     def __init__(
@@ -59,7 +59,8 @@ class FileWalk:
         self._rows: deque[Row] = deque()
         self._first = max(first, self.file.first_index)
         self._end = end
-        self._last_index = 0  # The log index of the last row that was read.
+        # This is the index of the last Raft log entry whose metadata was fetched.
+        self._last_index = 0
         self._limit = ROWS_AT_FIRST
         self._is_over = False
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
@@ -68,7 +69,9 @@ class FileWalk:
     async def at(
         cls, log: ReadableBinlog, file: FileRow, position: int, *, end: int | None = None
     ) -> "FileWalk":
-        """Create a walk that begins at or before the event at `position`."""
+        """Create an iterator over the binlog file's batches of events that starts with the batch
+        containing `position`, or with an earlier batch.
+        """
         # Seek only in a file of the local log, because an archived file can only be read from its
         # beginning.
         is_held = file.first_index < ARCHIVED_ROW_INDEX_BASE
@@ -83,8 +86,9 @@ class FileWalk:
         return rows.popleft() if rows else None
 
     async def rows(self) -> deque[Row]:
-        """Return the queue of upcoming rows, refilled if it is empty. The caller removes the rows
-        that it has used.
+        """Return the queue with the metadata of the binlog file's next batches of events, fetching
+        more if the queue is empty. The caller pops the items that it has processed. An empty queue
+        means the end of the file.
         """
         while not (self._rows or self._is_over):
             await self._read_rows()
@@ -132,7 +136,9 @@ class FileWalk:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The progress of a walk through binlog files: `read` bytes of `size` were read or skipped."""
+    """The progress of a scan through binlog files: `read` bytes out of a total of `size` have been
+    read or skipped.
+    """
 
     read: int
     size: int
@@ -140,19 +146,21 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """One step of a walk: consecutive rows of one file with their batches. `parts` may be empty."""
+    """The consecutive batches of events that one step of a scan has read from a binlog file, each
+    paired with its metadata. `parts` is empty if the step only skipped events.
+    """
 
     file: FileRow
     parts: Sequence[tuple[Row, ServedBatch]]
 
 
 class FilteredWalk:
-    """Iterates over the parts of `files` that a reader `needs`, up to `end`, a file ordinal and a
-    position.
+    """Reads only those batches of events in the binlog `files` that the predicate `needs` selects,
+    up to `end` (a file's ordinal number and a position).
 
-    The first file is read from the entry `first` or from `position` on. A transaction that begins
-    in a needed row is returned whole. No row is skipped before the reader has received all earlier
-    rows, so `needs` may depend on them.
+    The first file is read from the Raft log index `first`, or from the binlog `position`. A
+    transaction that begins in a selected batch is returned whole. No batch is skipped before the
+    caller has received all earlier batches, so `needs` may depend on them.
     """
 
     def __init__(
@@ -191,8 +199,8 @@ class FilteredWalk:
         return self._end[1] if file.ordinal == self._end[0] else file.end_position
 
     async def next(self) -> Step | None:
-        """Return the next step, or None after the last. Raises PurgedWhileReadingError or
-        StoreError.
+        """Read the next selected batches of binlog events, about STEP_BYTES at most, or return None
+        after the last file. Raises PurgedWhileReadingError or StoreError.
         """
         if not self._files:
             return None
@@ -213,8 +221,8 @@ class FilteredWalk:
         self._update_progress(self._before)
 
     async def _start_file_walk(self, file: FileRow) -> FileWalk | None:
-        """Start a walk through a file, or return None if its archived summary shows that it is not
-        needed.
+        """Start iterating over a binlog file. Return None if the file is archived and its stored
+        summary shows that the search needs nothing from it.
         """
         noted = self._log.get_file_summary(file)
         if noted is not None and not await self._log.in_thread(lambda: self._needs(*noted())):
@@ -227,8 +235,9 @@ class FilteredWalk:
         return FileWalk(self._log, file, first=self._first, end=end)
 
     def _count_skipped_and_needed(self, rows: Sequence[Row]) -> tuple[int, int]:
-        """Return how many leading rows to skip, and how many rows after them to read in this
-        step.
+        """Apply the search's filter to the upcoming batches of events. Return how many batches at
+        the front can be skipped, and how many batches after those to read now (about STEP_BYTES at
+        most).
         """
         passed = taken = size = 0
         for row in rows:

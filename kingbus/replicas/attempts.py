@@ -8,8 +8,9 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 REMEMBERED_ADDRESSES_MAX: Final = 1024
-"""The most addresses that are remembered. Any client can add an address by being refused, and the
-table is sent to other members.
+"""The maximum number of client addresses whose last connection attempt is remembered. A limit is
+needed because any client adds an address by failing to log in, and the list is sent to the other
+nodes.
 """
 
 
@@ -24,7 +25,9 @@ class Attempt(NamedTuple):
 
 
 class AttachAttempts:
-    """The latest attempt of each address to attach to one listener. `now` is a monotonic time."""
+    """Remembers, for each client address, whether the last attempt of a replica to connect to this
+    listener was refused, and when. The `now` arguments are seconds of a monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._last: OrderedDict[str, tuple[float, bool]] = OrderedDict()

@@ -58,11 +58,13 @@ class RunningDump:
     """The error that ends the dump because its user has lost the right to replicate."""
     failure: MySQLError | None = None
     """The error with which the dump has ended, if any."""
-    # This holds the purged file and the number of bytes sent at the last check for hanging dumps.
+    # This is the binlog file and the number of bytes sent when the dump was last found reading a
+    # purged file. If both are the same at the next check, the dump hangs and is ended.
     stuck_at: tuple[str, int] | None = None
     noticed: tuple[tuple[str, int], float] | None = None
-    """The dump's file and position, and the time, when the dump was first seen to lag with no
-    transaction being sent. `lag_seconds` counts from that time.
+    """The binlog file and position at which the replica was first found to lag while no transaction
+    was being sent, and the time of that observation. Without an event timestamp, `lag_seconds`
+    counts from this time.
     """
 
     def lag_seconds(self, now: float) -> float:
@@ -320,7 +322,7 @@ class ConnectionRegistry:
             if connection.dump.refused is not None:
                 connection.dump.scope.cancel()
 
-    # What SQL and status pages see ---------------------------------------------------------------
+    # The following methods provide the data for SQL statements, metrics and status pages.
 
     def semi_sync_dumps(self) -> dict[str, RunningDump]:
         """Return the dumps that use semi-sync, keyed by the replica's name in metrics."""
@@ -498,9 +500,9 @@ class ConnectionRegistry:
         left_from: Callable[[ServerProperties, str], _RemainingBytes],
     ) -> ReplicaStatus:
         registered, progress = connection.registered, dump.progress
-        # `progress` has the relay's normal file names. A session's own properties may show the
-        # renumbered names for connectors instead, so they are used only for a point-in-time
-        # recovery.
+        # Compute the lag from the server's own list of binlog files, whose names match those in
+        # `progress`. The session's list may have other names (CDC connectors see renumbered files),
+        # so use it only for a point-in-time recovery, where the log ends early.
         properties = self._properties
         if connection.end is not None and connection.session is not None:
             properties = connection.session.properties
@@ -535,7 +537,8 @@ class ConnectionRegistry:
             acknowledged_file=dump.acknowledged[0],
             acknowledged_position=dump.acks.position,
             tls=connection.secured.protocol,
-            # A recovered server may have the uuid of the server that was backed up.
+            # Leave the identity empty during a point-in-time recovery, because the restored server
+            # may have the same uuid as the live server from which the backup was taken.
             seen_as=self._replica_identity(dump) if connection.end is None else "",
         )
 

@@ -42,7 +42,7 @@ class ReplicaDisconnect:
 
 
 def classify_replica_refusal(error: MySQLError) -> str:
-    """Classify an error 1236, which stops a replica permanently, as one of REFUSALS. Other errors
-    give "".
+    """Return why a replica was stopped with error 1236, as one of `REPLICA_REFUSAL_REASONS`. Return
+    "" for any other error, after which the replica reconnects by itself.
     """
     return _REFUSAL_BY_DUMP_STOP[error.stop] if error.code == _FATAL_BINLOG_ERROR_CODE else ""

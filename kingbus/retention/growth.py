@@ -44,7 +44,9 @@ class LogGrowthEstimator:
 
     @property
     def is_settled(self) -> bool:
-        """Whether there are ten minutes of samples, which even out the burst after a start."""
+        """Whether the log's growth has been sampled for a full ten minutes. Before that, catching
+        up with the source after a start distorts the estimated rate.
+        """
         return len(self._samples) == SAMPLES
 
     def estimate_seconds_to_grow(self, size: int, now: float) -> float | None:
@@ -55,7 +57,9 @@ class LogGrowthEstimator:
             return None
         began, written = self._samples[0]
         grown = self._written - written
-        # Count one segment at full size, because the newest segment file is not compacted yet.
+        # Older segment files are compacted and take only a fraction (`_share`) of the bytes written
+        # to them. The newest segment file is not compacted yet, so count one segment at its full
+        # size.
         unpacked = min(size, self._segment_bytes)
         to_write = unpacked + (size - unpacked) / self._share
         return to_write * (now - began) / grown if grown > 0 else None

@@ -69,17 +69,20 @@ REPLICA_CHECK_SECONDS: Final = 5.0
 there may be a thousand replicas.
 """
 PURGE_DECISION_PAUSE_SECONDS: Final = 0.1
-"""The pause between decisions about a purge: a fraction of the time in which a segment fills."""
+"""The minimum pause between the leader's checks of whether binlog files must be purged. It is much
+shorter than the time that a Raft log segment file takes to fill under load.
+"""
 OPEN_FILE_SPACE_DIVISOR: Final = 4
-"""A channel's open binlog file counts as filling the configured disk space (`reserve-data-size`)
-only if it takes more than the log's space divided by this number.
+"""The binlog file that a replication channel is currently receiving is never partly purged if it
+takes more than a quarter (one over this number) of the log's disk space. The setting
+`reserve-overflow` handles such a file instead.
 """
 
 
 CUT_MARKS_PER_RESERVE: Final = 4
-"""A position for a later partial purge is saved in a long-open binlog file this many times while
-the log fills `reserve-data-size` once. Purging a slow channel's file up to that position keeps its
-newer events.
+"""A quiet replication channel may keep one binlog file open for so long that its beginning must be
+purged. A position up to which the file can be purged is saved this many times while the whole log
+grows by `reserve-data-size`, so that a purge keeps the file's newer events.
 """
 
 
@@ -89,10 +92,11 @@ class UnknownFileError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenReplica:
-    """A replica that some member knows, and how close it is to being cut off.
+    """A replica that some node has seen, and how soon a binlog file that it still needs will be
+    purged.
 
-    `bytes_left` can still be written, and `seconds_left` remain at the current rate, before a file
-    that the replica needs is purged.
+    `bytes_left` is how much more binlog can be written until then, and `seconds_left` is how long
+    that takes at the current write rate.
     """
 
     need: ReplicaRetentionNeed
@@ -164,8 +168,8 @@ class Purger:
         self._proposing = trio.Lock()
 
     def bytes_until_purge(self, index: int) -> int:
-        """Return the bytes that can still be written before the file that begins at entry `index`
-        is purged.
+        """Return how many more bytes of binlog the relay can store before it must purge the binlog
+        file that begins at the Raft log index `index`.
         """
         return self._get_effective_disk_usage().bytes_until_purge(index)
 
@@ -186,10 +190,11 @@ class Purger:
 
     @property
     def has_nothing_left_to_purge(self) -> bool:
-        """Whether no purge can free space, because the log begins with an open file that must not
-        be cut.
+        """Whether purging cannot free any more disk space, because the oldest data belongs to a
+        binlog file that is still being received and whose beginning may not be purged.
 
-        Purging later files of other channels would not free space either.
+        All replication channels share one Raft log, which shrinks only from its start, so purging
+        newer files of other channels would not help.
         """
         channels = self._all()
         held = [each for each in channels if each.state.files]
@@ -226,8 +231,6 @@ class Purger:
 
             for each in channels:
                 nursery.start_soon(wait, each)
-
-    # -- running ----------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Monitor this node's disk, and purge for the whole cluster while this node leads."""
@@ -298,16 +301,15 @@ class Purger:
                 await propose_and_apply(self._node, command)
                 _log.info("the names of files are now stored as runs", channel=channel.name)
 
-    # -- what the members tell each other ---------------------------------------------------
-
     def _record_member_disk_limit(self, member_id: int, answer: Mapping[str, Any]) -> None:
         self._first_needed[member_id] = int(answer["first_needed"])
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer another member's call with this node's disk limit and the replicas that it knows.
+        """Answer another node's retention call with the oldest Raft log index that fits on this
+        node's disk, this node's `reserve-data-size`, and the binlog files that known replicas need.
 
-        The caller is the leader, or a member that a replica has left.
+        The caller is the leader, or a node from which a replica has just disconnected.
         """
         asked: Any = json.loads(body)
         usage = self._disk.usage()
@@ -317,8 +319,6 @@ class Purger:
             "replicas": self.replicas.exchange(asked["replicas"]),
         }
         return json.dumps(answer).encode()
-
-    # -- deciding ---------------------------------------------------------------------------
 
     def _get_effective_disk_usage(self) -> Usage:
         """Return this node's disk usage, as if its `reserve-data-size` were the smallest value
@@ -346,8 +346,8 @@ class Purger:
             channels = self._all()
             for each in channels:
                 made = self._decide_policy_purge(each)
-                # Look up the replicas' positions only now that a purge is due, because purges are
-                # rare.
+                # Collect the replicas' current positions, and decide again with them, only once a
+                # purge is due. Most checks find nothing to purge, and can skip that work.
                 if made.reason:
                     self.replicas.record_attached_replicas()
                     made = self._decide_policy_purge(each, self._list_retention_needs(each))
@@ -375,8 +375,10 @@ class Purger:
         )
 
     async def _cut_open_file(self, channel: Channel) -> None:
-        """Cut off the beginning of a channel's open file, which keeps the other channels' old
-        entries in the log.
+        """Purge the beginning of the binlog file that a replication channel is still receiving.
+
+        All channels share one Raft log, which shrinks only from its start. So a quiet channel's
+        old, open file would otherwise keep the other channels' purged events on disk.
         """
         row = channel.state.files[-1]
         description = await channel.description(row)
@@ -392,11 +394,12 @@ class Purger:
         is_slow, is_marked = row.last_index >= index, False
         if is_slow:
             if self._open_file_fills_reserve(channel, index):
-                # Do not purge an open file that alone fills the disk space, because the
-                # `reserve-overflow` setting handles that case.
+                # This binlog file is still growing and itself takes much of the disk space, so do
+                # not purge its beginning. The `reserve-overflow` setting decides what happens when
+                # such a file fills the disk space.
                 return
-            # Purge the open binlog file up to the position saved earlier if that frees enough
-            # space, and otherwise drop all of the file's content.
+            # Purge the binlog file up to the position that `_mark_cut_position` saved earlier, if
+            # that frees enough disk space. Otherwise purge all events that the file has so far.
             is_marked = state.cut_mark_log_index + 1 >= index
             index = (state.cut_mark_log_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
@@ -439,11 +442,12 @@ class Purger:
         )
 
     async def _abandon_transaction(self, channel: Channel) -> None:
-        """End a channel's session, which abandons its open transaction.
+        """Discard the partly received transaction at the end of a replication channel's log, by
+        recording the start of a new connection to the source.
 
-        If the source is dead, or all receivers are paused because the reserve is full, the
-        transaction would otherwise stay open and prevent the purge. The next session receives it
-        again from its beginning.
+        If the source is dead, or replication is paused because `reserve-data-size` is used up, the
+        transaction would otherwise never end and would prevent the purge. The next connection
+        receives the transaction again from its beginning.
         """
         source = channel.state.source
         assert source is not None, "what is open belongs to a session"
@@ -484,7 +488,7 @@ class Purger:
         metrics.BINLOG_PURGES.labels(made.reason).inc()
         _log.info("purged", first_file=made.first.served_name, reason=made.reason)
 
-    # -- by hand, on the leader -------------------------------------------------------------
+    # The following methods handle manual purges, and run on the leader.
 
     async def purge_to(self, name: str, *, channel: int = 0) -> None:
         """Purge all files before this one, except those that replicas are reading.
@@ -569,8 +573,6 @@ class Purger:
     def _refresh_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
         self.replicas.record_attached_replicas()
         return self._list_retention_needs(channel)
-
-    # -- metrics ----------------------------------------------------------------------------
 
     def show(self) -> None:
         """Update the metrics about retention and about the replicas' distance from being cut

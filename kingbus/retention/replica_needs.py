@@ -32,12 +32,14 @@ memory, and the table fits into one call.
 ARCHIVE_READER_NAME: Final = "archive"
 """The archive's name in the table of replicas. The archive reads the log like a replica."""
 STALE_REPORT_MARGIN_SECONDS: Final = 10.0
-"""A report about a replica seems newer each time nodes pass it on, but by less than this time. A
-report must be newer by more than this to clear a replica's forgotten or refused flag.
+"""Nodes exchange how many seconds ago they saw each replica, so network delays make a relayed
+sighting look slightly newer than it is. A sighting must be newer by more than this margin before it
+overrides the record that a replica was forgotten or refused.
 """
 REPORT_DELAY_SECONDS: Final = 0.5
-"""After nodes have passed it on a few times, a report that a replica was attached may seem this
-much newer than the replica's disconnection.
+"""The allowance for network delays in other nodes' reports that a replica was connected. The time
+at which a replica got error 1236 is moved forward by this much, so that such a stale report does
+not override the error.
 """
 HOST_CHARACTERS_MAX: Final = 60
 """The maximum length of a replica's host name, which is MySQL's limit before 8.0.17."""
@@ -63,14 +65,17 @@ class ReplicaNeeds:
         self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
 
     def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
-        """Note that the replica is attached here and reads the file that begins at `index`."""
+        """Record that a replica is connected to this node now, and is reading the binlog file that
+        begins at the Raft log index `index`.
+        """
         self._store_observation(
             (replica, channel), _ReplicaObservation(index, self._clock(), _sanitize_host(host))
         )
 
     def record_departure(self, need: ReplicaRetentionNeed) -> None:
-        """Record how a replica's dump ended on this node, unless the replica has been seen
-        since.
+        """Record that a replica has disconnected from this node, with the binlog file that it still
+        needs and any error that stopped it. The record is ignored if some node has seen the replica
+        more recently.
         """
         key, now = (need.replica, need.channel), self._clock()
         known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
@@ -102,8 +107,9 @@ class ReplicaNeeds:
             key = need.replica, need.channel
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
-            # Guard against this node's own report coming back, because a node of an earlier version
-            # returns it without the forgotten or refused flag.
+            # If the replica is flagged here as forgotten or refused, accept an unflagged report
+            # only if it is clearly newer. A node of an earlier kingbus version drops the flag, so
+            # the report may just be this node's own record coming back.
             may_be_echo = (
                 known is not None
                 and is_forgotten_or_refused(known)
@@ -134,11 +140,11 @@ class ReplicaNeeds:
             self._drop_excess_replicas()
 
     def _drop_excess_replicas(self) -> None:
-        """Drop replicas if there are too many, while protecting as many different files as
-        possible.
+        """Shrink the table of known replicas to TRACKED_REPLICAS_MAX, so that as many different
+        binlog files as possible still have a replica that protects them from purging.
 
-        Replicas that read the same file need the same data. So the most recently seen replica of
-        every file is kept first, then the second most recent, and so on.
+        One replica is enough to protect a file. So the most recently seen replica of every file is
+        kept first, then the second most recent, and so on.
         """
         if len(self._sights) <= TRACKED_REPLICAS_MAX:
             return
@@ -165,7 +171,10 @@ class ReplicaNeeds:
         return [each for each in self.table() if not each.is_forgotten]
 
     def table(self) -> list[ReplicaRetentionNeed]:
-        """List all entries for other nodes, including forgotten replicas, ordered by UUID."""
+        """List every known replica with the binlog file that it needs, ordered by UUID, for sending
+        to other nodes. Replicas flagged as forgotten are included, so that the other nodes forget
+        them too.
+        """
         self._drop_excess_replicas()
         now = self._clock()
         return [

@@ -32,7 +32,7 @@ RETENTION_RPC_METHOD: Final = "retention"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
 """The timeout for asking the members about their replicas before a channel is removed."""
 MEMBER_REPLY_TIMEOUT_SECONDS: Final = 1.0
-"""The timeout for asking the members about their replicas in all other cases."""
+"""The default timeout for asking the other nodes which binlog files their replicas need."""
 MEMBER_POLL_SECONDS: Final = 0.5
 """While the log grows, the leader pauses this long between asking the other nodes about their
 replicas and disk space. Each call opens a connection.
@@ -42,9 +42,9 @@ IDLE_MEMBER_POLL_SECONDS: Final = 5.0
 their replicas and disk space.
 """
 REFUSED_SOURCE_SECONDS: Final = 60.0
-"""How long it is remembered that the source was refused as a replica. The refusal is shown if the
-source is replaced within this time: it means that in a switchover the old source was attached too
-early, and has stopped replicating.
+"""For how many seconds the relay remembers that it refused the current source server as a replica.
+If the source changes within this time, the refusal is reported to the operator: during the
+switchover the old source was attached too early, and its replication has stopped.
 """
 RECENTLY_ATTACHED_SECONDS: Final = 5.0
 """A manual purge keeps the files of replicas that were seen within this time. It first asks all
@@ -96,7 +96,9 @@ class ReplicaTracker:
         return self._needs.all()
 
     def exchange(self, theirs: object) -> object:
-        """Merge the replicas that a calling member knows, and return ours for the answer."""
+        """Merge another node's list of replicas and the binlog files that they need (`theirs`) into
+        this node's list. Return the combined list, ready for JSON, as the reply to that node.
+        """
         self._merge_needs(theirs)
         self.record_attached_replicas()
         return encode_needs(self._needs.table())
@@ -145,8 +147,9 @@ class ReplicaTracker:
             index = sources.get((need.replica, need.channel))
             seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_MEMBER_POLL_SECONDS
             if index is not None and need.seen_seconds_ago > seconds:
-                # Backdate the flag, because this node may lag, and another node may have seen the
-                # replica return since.
+                # Date the "forgotten" flag just after the replica was last seen, not now. This node
+                # may lag, and a newer sighting of that server as a replica on another node must
+                # override the flag.
                 ago = need.seen_seconds_ago - 2 * MEMBER_POLL_SECONDS
                 self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
@@ -179,13 +182,16 @@ class ReplicaTracker:
             _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
 
     def table(self) -> list[ReplicaRetentionNeed]:
-        """Return the replicas to save for a restart, without the archive, which reports its own
-        position.
+        """Return the known replicas and the binlog files that they need, to be saved to disk across
+        a restart. The archive's entry is left out, because the archive reports its position again
+        by itself.
         """
         return [each for each in self._needs.table() if each.replica != ARCHIVE_READER_NAME]
 
     def restore(self, table: Iterable[ReplicaRetentionNeed]) -> None:
-        """Load a `table` that was saved before a restart."""
+        """Load the list of replicas and their needed binlog files that was saved to disk before
+        this node restarted.
+        """
         self._needs.merge(table)
 
     def _merge_needs(self, needs: Any) -> None:

@@ -34,15 +34,18 @@ class UnknownDefinition:
     """The column's index in the current table definition."""
     then: Definition
     step: Step
-    """The first statement that may have changed the stored values."""
+    """The first DDL statement after the rows were logged that may have changed this column's stored
+    values.
+    """
     refusal: str
 
 
 @dataclass(slots=True, kw_only=True)
 class ColumnMap:
-    """Maps a table's logged columns to today's columns.
+    """Maps the columns in a table's old row events to the table's current columns, after DDL has
+    added, dropped or changed columns.
 
-    `then` and `places` have an entry for each logged column.
+    `then` and `places` have one item for each column in the row events.
     """
 
     then: tuple[Definition, ...] = ()

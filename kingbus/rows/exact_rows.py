@@ -62,7 +62,9 @@ def split_raw_row_values(
 
 
 class ExactTable:
-    """Decodes the rows of one table map into images of the table's current columns."""
+    """Decodes the row events of one table into SQL literals that store exactly the same values,
+    arranged in the order of the table's current columns.
+    """
 
     def __init__(
         self, table: MappedTable, defined: Sequence[Definition], mapping: ColumnMap | None = None
@@ -171,8 +173,9 @@ class ExactTable:
         after: dict[int, _RawColumnValues],
         partial: dict[int, int],
     ) -> list[tuple[int, int, str]]:
-        """Remove partial JSON updates from `after`, and return the row, column and full value of
-        each.
+        """Apply MySQL's partial JSON updates to the documents in the before images. Return the row
+        number, column index and SQL literal of each resulting document, and clear the raw updates
+        in `after`.
         """
         patched = []
         for row, bits in partial.items():

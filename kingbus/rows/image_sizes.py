@@ -29,9 +29,10 @@ class ImageSizes:
         ]
         self._null_bytes = (len(there) + 7) // 8
         self._parts: list[tuple[list[tuple[int, Numbers]], int, int]] = []
-        """One item for each sequence of fixed-length columns. The item holds lookup tables for the
-        sequence's size, and the length-prefix size and index of the variable-length column that
-        follows.
+        """A row image is split at its variable-length columns, and this list has one item for each
+        part. An item holds lookup tables from the NULL bits to the size of the part's fixed-length
+        columns, then the length-prefix size and the index of the variable-length column that ends
+        the part.
         """
         fixed: dict[int, int] = {}
         for number, (size, prefix) in enumerate(there):
@@ -60,8 +61,11 @@ class ImageSizes:
 
 
 def _build_size_lookup_tables(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
-    """Build, for each relevant byte of the NULL bitmap, a table from its value to the columns'
-    total size.
+    """Build lookup tables for the total size of a row's fixed-length columns, given their sizes by
+    column index.
+
+    There is one table for each byte of the row's NULL bitmap that covers such a column. The table
+    maps the byte's value to the total size of those columns that are not NULL.
     """
     found = []
     for at in sorted({number // 8 for number in fixed}):

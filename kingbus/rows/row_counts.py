@@ -23,7 +23,9 @@ from kingbus.rows.layout import (
 _JSON_TYPE_CODE: Final = 245
 
 MANY: Final = 8
-"""The number of events from which counting all of them together with numpy is faster."""
+"""The minimum number of row events for which counting their rows together with numpy is faster than
+counting each event in Python.
+"""
 
 _SkipAndPrefixSizes = tuple[int, int]
 """One step in skipping over a row image: the number of fixed-size bytes to skip, and the size of
@@ -42,8 +44,8 @@ class _RowEventBody:
 
 
 RowImageLayout: TypeAlias = tuple[tuple[_SkipAndPrefixSizes, ...], bytes]
-"""The column sizes of a table, and the bitmap of an image's columns. Only images of equal form can
-be compared.
+"""The layout of a row image: the sizes of the table's columns, and the bitmap of the columns that
+the image contains. Hashes of row images can be compared only if their layouts are equal.
 """
 RawValuesByColumn: TypeAlias = dict[int, bytes | None]
 """The bytes of an image's values without their lengths, by column; None for NULL."""
@@ -51,10 +53,12 @@ RawValuesByColumn: TypeAlias = dict[int, bytes | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Images:
-    """Hashes of the row images of an event, which are comparable only within one process.
+    """Hashes of the rows in one row event, used to tell whether a later event changes the same
+    rows. The hashes are comparable only within one process.
 
-    `found_by` has the images by which the rows are found or inserted. `afterwards` has the images
-    by which a later event would find the rows, or is None if those are unknown.
+    `found_by` has the hashes of the before images (for an insert, of the new rows). `afterwards`
+    has the hashes of the before images that a later event would have for these rows, or is None if
+    those are unknown.
     """
 
     form: RowImageLayout
@@ -102,9 +106,9 @@ class TableRows:
             raise MalformedEventError("a row event that does not fit its table") from None
         found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
         afterwards: list[int] | None = None
-        # Use the same row hashes for later events if the event is an insert, a delete, or a minimal
-        # update that keeps the key, because a later event then identifies the row by the same
-        # image.
+        # An insert or delete has only one row image, and a minimal update may leave all columns of
+        # its before image unchanged. In these cases a later event identifies the row by the same
+        # values, so reuse the hashes.
         if not second or not found_by & written:
             afterwards = first
         elif found_by == written and not body.is_partial:

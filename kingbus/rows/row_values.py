@@ -62,9 +62,6 @@ def _format_as_hex(data: bytes) -> str:
     return f"0x{data.hex()}"
 
 
-# -- numbers ----------------------------------------------------------------------------------
-
-
 def _decode_integer(column: Column, raw: bytes) -> int:
     return int.from_bytes(raw, "little", signed=not column.is_unsigned)
 
@@ -89,9 +86,6 @@ def _decode_bit(column: Column, raw: bytes) -> str:
 
 def _decode_decimal_column(column: Column, raw: bytes) -> str:
     return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1](raw)
-
-
-# -- times ------------------------------------------------------------------------------------
 
 
 def _decode_second_fraction(digits: int, raw: bytes) -> str:
@@ -163,9 +157,6 @@ def _format_hhmmss_number(time: int) -> str:
 def _decode_year(_: Column, raw: bytes) -> int:
     years = _little_endian_integer(raw)
     return years + 1900 if years else 0
-
-
-# -- text and bytes -----------------------------------------------------------------------------
 
 
 def _decode_text(column: Column, raw: bytes) -> str:

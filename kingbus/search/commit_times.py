@@ -52,8 +52,9 @@ class TransactionTimes:
 
     time: Numbers
     latest: Numbers
-    """The latest possible commit time. It equals `time` if that is exact. If only the second is
-    logged, it is the time of arrival, or else the end of that second.
+    """The latest time at which each transaction can have been committed. It equals `time` if the
+    source logged microseconds. If the source logged only the second, it is the time at which the
+    relay received the transaction, or else the end of that second.
     """
     logged: Numbers
     """The commit time according to the source's log alone, not corrected by the time of receipt."""
@@ -72,9 +73,11 @@ class TransactionTimes:
 def commit_times(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> Numbers:
-    """Return the time of each transaction that starts in the packets `first` to `packets` - 1.
+    """Return the commit time, in microseconds, of each transaction that starts in the batch's
+    packets `first` to `packets` - 1.
 
-    Batches from the archive have no time of receipt, so that of their `file` is used.
+    Logged times are corrected by when the relay received the batch. The archive does not keep that
+    time for each batch, so the time at which the binlog `file` was last received is used instead.
     """
     return read_transaction_times(batch, packets, first=first, file=file).time
 
@@ -82,7 +85,10 @@ def commit_times(
 def read_transaction_times(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> TransactionTimes:
-    """Return the commit times like `commit_times`, together with the evidence for them."""
+    """Return the estimated commit time of each transaction that starts in the batch's packets
+    `first` to `packets` - 1, together with the logged and received times from which the estimate
+    was made.
+    """
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
     starts = starts[chosen]
@@ -105,8 +111,9 @@ def read_transaction_times(
     latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS_PER_SECOND - 1)
     arrived = batch.receipts.caught_up[chosen] * 1000
     if (is_fresh := arrived > 0).any():
-        # Keep a logged time that agrees with the time of arrival, so that the result is the same
-        # when the transaction is read from the archive.
+        # If the commit time in the binlog is close to the time at which the relay received the
+        # transaction, prefer the binlog's time. The archive lacks exact arrival times, and should
+        # give the same result.
         rounding = np.where(is_exact, 0, MICROSECONDS_PER_SECOND)
         agrees = (logged - CLOCK_TOLERANCE_MICROSECONDS <= arrived) & (
             arrived <= logged + rounding + CLOCK_TOLERANCE_MICROSECONDS
@@ -126,7 +133,10 @@ def read_transaction_times(
 
 
 def latest_commit_time(received_time: int) -> int:
-    """Return the latest commit time that a transaction received by this second can have."""
+    """Return the latest possible commit time, in microseconds, of a transaction that the relay had
+    received by the Unix time `received_time`. The result allows for rounding and for a difference
+    between the clocks.
+    """
     return (received_time + 2) * MICROSECONDS_PER_SECOND + CLOCK_TOLERANCE_MICROSECONDS
 
 
@@ -136,8 +146,8 @@ def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> b
         return False
     if file.last_received:
         return latest_commit_time(file.last_received) <= limit
-    # The file was stored without times of receipt. The source had written all of it when it began
-    # the next file.
+    # The relay did not record when it received this binlog file. Use the start of the next file as
+    # the upper bound, because the source had finished this file by then.
     if following is None or not following.first_time:
         return False
     return latest_commit_time(max(file.last_time, following.first_time)) <= limit
@@ -204,8 +214,9 @@ def _times_from_headers(
     ended = np.where(took < 0, ended, np.maximum(begun, ended))
     rows = np.maximum.accumulate(np.where(_IS_ROW_EVENT[types], numbers, -1))[lasts]
     has_end = has_query & (query > rows)
-    # The end is also known for an explicit COMMIT that began later than the statement that changed
-    # the rows.
+    # A transaction's commit time is also reliable if its COMMIT began later than its last row
+    # change, because that shows a separate COMMIT statement instead of a possibly long autocommit
+    # statement.
     has_end |= (rows >= firsts) & (begun > batch.read_integers_at(places[rows], 4))
     is_open = batch.meta.visible_transactions < len(batch.transaction_packets)
     if is_open and packets == batch.count:

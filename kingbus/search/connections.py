@@ -108,7 +108,9 @@ def _read_mariadb_connection_ids(batch: ServedBatch, packets: Numbers, crc_bytes
 
 
 async def find_files_after_restart(log: ReadableBinlog, first: str, last: str) -> Sequence[FileRow]:
-    """Return the files after `first` and up to `last` before which the source may have restarted.
+    """Return the binlog files, after the file named `first` and up to `last`, that may be the first
+    file after a restart of the source. A restart matters because the server then reuses connection
+    ids.
 
     Errors of reading the log are passed on.
     """

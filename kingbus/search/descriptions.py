@@ -32,8 +32,9 @@ STATEMENT_TEXT_TYPES: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTAT
 _COMPRESSED_SIZE_FACTORS: Final = {
     int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name
 }
-"""The factor by which compressed row events count towards UNCOUNTED_BYTES_MAX. They are
-decompressed together to be counted, and each may grow a thousandfold.
+"""The factor by which a compressed row event's size is multiplied when it is counted towards
+`PENDING_ROW_EVENT_BYTES_MAX`. Pending events are decompressed together to count their rows, and
+each may grow a thousandfold.
 """
 _XA_PREPARE_HEADER_STRUCT: Final = Struct("<?iII")
 """The start of an XA_PREPARE event: the one-phase flag, the format id, and the lengths of the XID's
@@ -102,8 +103,9 @@ class TransactionSummary:
         self._is_unreadable = self._has_unknown_tables = False
         self._criteria = criteria
         self._phrase = phrase_of(criteria.text)
-        # This holds a logged statement that has not matched yet, until the following TABLE_MAP
-        # events reveal its schema.
+        # This holds the statement of a ROWS_QUERY or ANNOTATE_ROWS event that did not match the
+        # searched text. The statement is matched again once the following TABLE_MAP events show its
+        # schema.
         self._annotation = ""
         self._known = tables
         self._tables: dict[int, TableRows] = {}
@@ -113,8 +115,9 @@ class TransactionSummary:
 
     @property
     def matches(self) -> bool:
-        """Whether the transaction meets the conditions on its events, or is too unreadable to
-        tell.
+        """Whether the transaction meets the search's conditions on tables, kind of change,
+        statement text, row count and connection. A transaction whose compressed events cannot be
+        read counts as a match, so that it is not missed.
         """
         if self._criteria.connection not in {0, self.connection}:
             return self._is_unreadable and self.connection == CONNECTION_ID_NOT_LOGGED
@@ -150,8 +153,9 @@ class TransactionSummary:
 
     @property
     def kind(self) -> str:
-        """The kind to show: the requested kind, else DDL, else the kind with most rows; "" if
-        none.
+        """The kind of change (insert, update, delete or ddl) to display for the transaction, or ""
+        if it changes nothing. With several kinds, the one that was searched for is preferred, then
+        ddl, then the kind with the most rows.
         """
         if self._criteria.kind in self.kinds:
             return self._criteria.kind

@@ -55,17 +55,19 @@ class EndUncertainty:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._last: _Transaction | None = None
-        # This starts the final series of transactions before the cut-off that have a timestamp
-        # after `limit`.
+        # If the last transactions before the recovery's cut-off have logged timestamps later than
+        # the requested time (`limit`), this is the first of them. They may be included wrongly.
         self._ahead: _Transaction | None = None
         self._next: _Transaction | None = None
-        # This ends the first series of transactions after the cut-off that may have committed by
-        # `limit`.
+        # If the first transactions after the recovery's cut-off may have been committed by the
+        # requested time (`limit`), this is the last of them. They may be excluded wrongly.
         self._behind: _Transaction | None = None
-        # This transaction may have committed by `limit`, but follows a transaction that did not.
+        # This is a transaction further past the recovery's cut-off that may have been committed by
+        # the requested time (`limit`), although a transaction before it was not.
         self._stray: _Transaction | None = None
         self._is_past = False
-        # This is true if the search skipped `_last` because it is known to be early enough.
+        # This is true if the search did not examine the last transaction before the cut-off
+        # (`_last`), because that transaction was known to be committed before the requested time.
         self._is_skipped = False
 
     def record_before_end(self, batch: ServedBatch, times: TransactionTimes, count: int) -> None:

@@ -51,12 +51,13 @@ def _format_time(moment: float) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundEnd:
-    """The end of the log at a moment, and how reliable that end is.
+    """The binlog position at which a point-in-time recovery to a requested time must stop, and how
+    reliable that position is.
 
-    `certain` says that the log has everything that the source committed until that moment.
-    Otherwise the log has everything up to the Unix time `received_until`, but perhaps not all later
-    transactions. `doubt` is a warning, without its full stop, if the commit times do not show where
-    the end belongs.
+    `certain` says that the relay has everything that the source committed until the requested time.
+    Otherwise the relay has everything up to the Unix time `received_until`, but perhaps not all
+    later transactions. `doubt` is a warning, without its full stop, if the commit times around the
+    position are ambiguous.
     """
 
     end: LogEnd
@@ -94,9 +95,11 @@ async def find_recovery_end(
 
 
 def _check_sequence_is_highest(end: LogEnd) -> None:
-    """Refuse an end whose MariaDB sequence number is below an earlier number of its domain.
+    """Raise LogEndNotFoundError if a MariaDB recovery would stop at a GTID whose sequence number is
+    lower than that of an earlier transaction in the same domain.
 
-    MariaDB waits for a position by its number, so a server would seem to reach that end too early.
+    MariaDB compares only sequence numbers when it waits for a GTID position, so the recovering
+    server would seem to reach that GTID too early.
     """
     if end.fallen:
         raise LogEndNotFoundError(
@@ -165,8 +168,6 @@ class _EndSearch:
             gaps = gaps.intersect(GtidSet.decode(state.previous_gtids(self._files[number])))
         return replace(end, executed=end.executed.union(gaps)) if gaps else end
 
-    # -- by transaction ---------------------------------------------------------------------
-
     async def beside(self, gtids: GtidSet, *, is_after: bool) -> LogEnd:
         uuid, tag, number = _single_gtid(gtids)
         gtids = GtidSet()
@@ -209,8 +210,6 @@ class _EndSearch:
         if file is None or file.ordinal not in ordinals:
             raise LogEndNotFoundError(f"{name} is older than everything in log and archive")
         return ordinals.index(file.ordinal)
-
-    # -- by time ----------------------------------------------------------------------------
 
     async def at(self, until: float, received_until: float) -> FoundEnd:
         now = time.time()

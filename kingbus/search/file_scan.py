@@ -50,7 +50,9 @@ _NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
 
 
 class FileScan:
-    """Reads a file's index rows in order, and remembers the last row with part of a transaction."""
+    """Steps through the batches of events in one binlog file while tracking the executed GTID set,
+    so that the exact position and GTID set between any two transactions can be determined.
+    """
 
     def __init__(self, log: ReadableBinlog, file: FileRow) -> None:
         self._walk = FileWalk(log, file)
@@ -84,7 +86,8 @@ class FileScan:
             return
         self._executed = self._update_executed_set()
         self._last = row
-        # Keep an archived batch now, because the archive can only be read in order.
+        # Read the events of an archived batch now, in case they are needed later, because an
+        # archived file can only be read forwards.
         self._last_batch = await self.batch(row) if row.index >= ARCHIVED_ROW_INDEX_BASE else None
         if row_starts_transaction(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
@@ -94,8 +97,9 @@ class FileScan:
         )
 
     async def _mariadb_gtids_in_order(self, row: Row) -> Iterable[Run]:
-        """Return a row's MariaDB GTIDs in log order, reading its batch if a domain has several
-        servers.
+        """Return the MariaDB GTIDs of a batch of events in the order in which they were logged. The
+        events are read only if several servers wrote to one domain, because otherwise the batch's
+        GTID set shows the last GTID of each domain.
         """
         ends = last_sequence_by_server(decode_cached_gtid_set(row.row.gtids))
         if len({split_domain_server_key(key)[0] for key in ends}) == len(ends):
@@ -106,9 +110,10 @@ class FileScan:
         return await self._walk.batch(row)
 
     def _update_executed_set(self) -> GtidSet:
-        """Add the last passed row's transactions to the executed set, and return the set.
+        """Add the GTIDs of the batch of events that the scan passed last to the executed GTID set,
+        and return that set.
 
-        All of those transactions are visible, since other transactions follow them.
+        All of that batch's transactions are complete, since other transactions follow them.
         """
         if self._last is not None:
             for run in decode_cached_gtid_set(self._last.row.gtids).runs():
@@ -116,9 +121,10 @@ class FileScan:
         return self._executed
 
     async def end_before_transaction(self, row: Row, place: int) -> LogEnd | None:
-        """Return the end of the log before the transaction with index `place` in the current row.
+        """Return the binlog position and executed GTID set just before transaction number `place`
+        (from 0) of the current batch of events, `row`.
 
-        Return None if that transaction is the first of the file.
+        Return None if that transaction is the first of the binlog file.
         """
         if not place and not row.row.begins_in_transaction:
             return await self.end_of_last_transaction()
@@ -139,9 +145,10 @@ class FileScan:
         )
 
     async def start_before(self, row: Row, place: int) -> tuple[Row, int] | None:
-        """Return the row and position of the transaction before index `place` of the current row.
+        """Find the transaction that precedes transaction number `place` (from 0) of the current
+        batch of events, `row`. Return the batch and the binlog position at which it starts.
 
-        Return None if the transaction at `place` is the first of the file.
+        Return None if the transaction at `place` is the first of the binlog file.
         """
         if not place:
             return await self.last_transaction_start()
@@ -159,7 +166,10 @@ class FileScan:
         return self._last_begun, batch.position_of(int(batch.transaction_packets[last]))
 
     async def last_commit_times(self) -> tuple[ServedBatch, TransactionTimes] | None:
-        """Return the last passed batch in which a transaction begins, with its commit times."""
+        """Return the most recent batch of events that the scan has passed and in which a
+        transaction begins, together with the commit times of its transactions. Return None if there
+        is no such batch.
+        """
         if self._last_begun is None:
             return None
         batch = await self._batch_of_last_start()
@@ -174,7 +184,9 @@ class FileScan:
     async def _end(
         self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
     ) -> LogEnd:
-        """Build the end of the log after the last transaction before the packet `stop`."""
+        """Build the point at which a recovery would stop (binlog position, executed GTIDs and
+        commit time) after the last transaction before the batch's packet number `stop`.
+        """
         runs = batch.list_gtid_ranges_before(stop)
         for run in runs:
             executed.add(*run)

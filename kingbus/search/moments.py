@@ -20,7 +20,9 @@ from kingbus.search.doubts import EndUncertainty
 from kingbus.search.file_scan import FileScan, row_starts_transaction
 
 NEAR_BYTES: Final = 16 << 20
-"""A moment is searched by bisection until this many bytes of a file are left."""
+"""A search by time bisects a binlog file until the remaining range is at most this many bytes, and
+then reads the events in order.
+"""
 LOOKAHEAD_BYTES: Final = 16 << 20
 LOOKAHEAD_INDEX_ROWS: Final = 4096
 """How many bytes and index rows after a recovery's cut-off are searched for transactions with
@@ -30,8 +32,9 @@ earlier timestamps.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FirstLaterTransaction:
-    """The first transaction after a moment: its file's number, its index in `row`, and its
-    position.
+    """The first transaction that may have been committed after a requested time. `file` is the
+    index of its binlog file in the searched list, `row` is its batch of events, `place` is its
+    index in that batch, and `position` is its binlog position.
     """
 
     file: int
@@ -78,7 +81,7 @@ class CommitTimeSearch:
     async def scan_for_earlier_times(
         self, later: FirstLaterTransaction, doubts: EndUncertainty
     ) -> None:
-        """Scan up to BEYOND_BYTES past a recovery's cut-off for transactions with earlier
+        """Scan up to LOOKAHEAD_BYTES past a recovery's cut-off for transactions with earlier
         timestamps, and record them in `doubts`, so that the user can be warned.
         """
         first, size, rows = later.row.first, 0, 0
@@ -106,7 +109,9 @@ class CommitTimeSearch:
             for number, file in enumerate(self.files)
             if not file_committed_by(file, following[number], limit)
         ]
-        # Without times of receipt, only a transaction that follows a file confirms its timestamps.
+        # If the relay did not record when it received the preceding binlog file, that file's
+        # timestamps are trusted only if the first transaction after it was also committed by
+        # `limit`. Otherwise search that file too.
         while (
             left
             and left[0]
@@ -117,8 +122,8 @@ class CommitTimeSearch:
         return left
 
     async def _first_commit_is_after(self, file: FileRow, limit: int) -> bool:
-        """Return whether the file's first transaction may be after `limit`, or the file has
-        none.
+        """Return whether the first transaction in the binlog file may have been committed after the
+        time `limit`. Also return True if the file has no transactions.
         """
         walk = FileWalk(self._log, file)
         while (row := await walk.next_row()) is not None:
@@ -128,10 +133,12 @@ class CommitTimeSearch:
         return True
 
     async def near(self, file: FileRow, limit: int) -> int:
-        """Bisect the file for an index row before which nothing was committed after `limit`.
+        """Bisect a binlog file to find where a search for transactions committed after `limit` can
+        start. Return a Raft log index before which there are none, or 0 to start at the file's
+        beginning.
 
-        Return the row's index, or 0 if none is known. Only times of receipt rise with the position,
-        so the bisection uses those. An archived file can only be read in order, and is not
+        The bisection uses the times at which the relay received the events, because commit times
+        need not increase through the file. An archived file can only be read in order, and is not
         bisected.
         """
         low, high, index = file.start_position, file.end_position, 0
@@ -142,8 +149,9 @@ class CommitTimeSearch:
                 break
             batch = await self._log.read_batch(row)
             received = batch.meta.received_time
-            # Do not skip transactions that a source with a fast clock stamped later, so that a
-            # warning can name them.
+            # Skip the first half only if the events' own timestamps are early enough too. If the
+            # source's clock is fast, those transactions must be read, so that the warning about an
+            # uncertain recovery end can name them.
             if received and latest_commit_time(max(received, batch.meta.last_time)) <= limit:
                 low, index = middle, row.index
             else:

@@ -76,7 +76,10 @@ class Prefilter:
         self._ids: set[int] = set()
 
     def packets(self, batch: ServedBatch, count: int) -> Numbers | None:
-        """Return those of the first `count` packets that may match, or None if all may match."""
+        """Return the indexes of the packets, among the batch's first `count`, whose events may
+        match the search. Return None if the search has no condition by which events could be ruled
+        out.
+        """
         criteria = self._criteria
         if not self._tables and not criteria.kind and not criteria.text:
             return None
@@ -109,8 +112,6 @@ class Prefilter:
         room[self._find_statement_candidates(batch, types)] = np.inf
         return np.add.reduceat(room, starts) >= self._criteria.min_rows
 
-    # -- changed rows -----------------------------------------------------------------------
-
     def _find_row_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
         tables, kind = self._tables, self._criteria.kind
         if kind == DDL:
@@ -124,8 +125,6 @@ class Prefilter:
             return maps
         self._ids.update(table_ids(batch, maps).tolist())
         return rows[np.isin(table_ids(batch, rows), list(self._ids))]
-
-    # -- statements -------------------------------------------------------------------------
 
     def _find_statement_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
         """Return the statements that may be of the requested kind and name a requested table or
@@ -154,8 +153,6 @@ class Prefilter:
             for statement in (bytes(view[begin:end]).lower(),)
         ]
         return queries[np.array(named, dtype=np.bool_)]
-
-    # -- text -------------------------------------------------------------------------------
 
     def _texts(self, batch: ServedBatch, types: Types) -> Numbers:
         statements = locate_batch_statements(batch, types, crc_bytes=self._crc_bytes)[0]

@@ -49,10 +49,13 @@ SEARCH_OPTION_NAMES: Final = (
     "connection",
 )
 SELECTED_TRANSACTIONS_MAX: Final = 200_000
-"""The most transactions that are undone or left out at once."""
+"""The maximum number of transactions that one command may select, either to undo them or to leave
+them out of a point-in-time recovery.
+"""
 SEARCH_RESULTS_MAX: Final = 250_000
-"""The most results of one search. It exceeds SELECTED_MAX, so that a selection can be known to be
-complete.
+"""The maximum number of results of one transaction search. It is larger than
+`SELECTED_TRANSACTIONS_MAX`, so that a command that selects transactions can tell when there are too
+many.
 """
 PROGRESS_SECONDS: Final = 0.5
 RESULTS_PER_REPORT: Final = 200
@@ -230,8 +233,11 @@ async def answer(
 
 
 class _ResultReporter:
-    """Reports search results, holding them back after an XA transaction to look up outcomes in
-    bulk.
+    """Passes the results of a transaction search to the `report` callback.
+
+    A prepared XA transaction is reported with its outcome (commit or rollback), which lies later in
+    the log. So once such a transaction is found, results are buffered, and the outcomes of many are
+    looked up in one scan.
     """
 
     def __init__(
@@ -361,8 +367,9 @@ async def _log_start_time(log: ReadableBinlog) -> int:
 
 
 def _warn_gaps_in_time_range(state: ServedState, question: SearchRequest, older: GtidSet) -> str:
-    """Warn of accepted gaps that may overlap the requested time, judging by the files around
-    them.
+    """Return a warning if transactions that the relay never received (accepted gaps) may fall in
+    the searched time range, or else "". A gap's time is estimated from the binlog files before and
+    after it.
     """
     gaps = state.purged.subtract(older)
     since, until = (

@@ -26,7 +26,9 @@ from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import DDL, Statement, Table, statement_of
 
 DDL_STATEMENTS_KEPT_MAX: Final = 50_000
-"""Each pass keeps at most this many statements, the newest ones."""
+"""The maximum number of RENAME, CREATE and DROP statements that are kept in memory while the log is
+scanned for a table's other names. Beyond that, the oldest statements are dropped.
+"""
 
 RENAME_KEYWORDS: Final = (b"rename",)
 TABLE_NAMING_KEYWORDS: Final = (*RENAME_KEYWORDS, b"create", b"drop")
@@ -37,8 +39,10 @@ _LogPosition = tuple[int, int]
 
 
 class RenameTracker:
-    """Follows the renames of one search's tables. `walk` reads from the search's start to the
-    end.
+    """Finds the other names that the searched tables have had, so that a transaction search also
+    finds changes made before or after a RENAME TABLE.
+
+    `walk` creates an iterator over the log from the search's start to the end.
     """
 
     def __init__(
@@ -63,7 +67,9 @@ class RenameTracker:
         the requested tables have had.
         """
         self.unread = ""
-        """The reason why a part of the log could not be read; empty if all of it was read."""
+        """The error that stopped the scan for table renames before the end of the log, or "" if the
+        whole log was scanned.
+        """
 
     def may_match(self, ordinal: int) -> bool:
         """Return whether the search needs to read this binlog file. The answer is remembered from
@@ -76,7 +82,9 @@ class RenameTracker:
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
     async def step(self) -> bool:
-        """Read the next part of the log. Return False once all passes are over."""
+        """Scan the next part of the log for statements that rename, create or drop the searched
+        tables. Call this repeatedly; it returns False once the tables' names are known.
+        """
         self._has_match = False
         try:
             step = await self._steps.next()
@@ -156,13 +164,15 @@ class RenameTracker:
         for place, statement in self._read:
             history.add(statement)
             self._places.append(place)
-        # With a time range, other names count only while the given name is not in use. Jobs are
-        # undone by time range and table, and must not include another table.
+        # In a search with a time range, match a table's other names only while no table has the
+        # requested name. `undo` selects transactions by time range and table, and must not pick up
+        # the changes of a second table.
         has_period = criteria.since is not None or criteria.until is not None
         names = [dict.fromkeys(criteria.tables) for _ in range(history.now + 1)]
         for table in criteria.tables:
             for name, start, end in history.spans(table):
-                # Start one step earlier for a new table, so that its CREATE statement is included.
+                # If the table was newly created under this name, match the name from one DDL
+                # statement earlier, so that the search also finds the CREATE statement itself.
                 is_new = start > 0 and not history.name_at(name, start - 1, start - 1)
                 for point in range(start - is_new, end or len(names)):
                     if not (has_period and history.name_at(table, point, point)):

@@ -36,8 +36,9 @@ from kingbus.search.file_scan import position_of_packet, trim_to_transaction_end
 from kingbus.search.prefilter import Prefilter
 
 KEPT_BYTES_MAX: Final = 64 << 20
-"""The most bytes of a transaction that are kept until it is known to match. If it matches only
-after that, its number of rows is unknown.
+"""The maximum number of bytes of a large transaction that a search buffers unparsed while it does
+not yet know whether the transaction matches. If the transaction matches only after that, its number
+of rows is reported as unknown.
 """
 TRANSACTIONS_PER_YIELD: Final = 32
 """How many transactions are read before other threads may run: a few milliseconds of work."""
@@ -87,7 +88,9 @@ class FileScanner:
         file can be skipped.
         """
         self.unnamed = 0
-        """The number of transactions that might match if the log named their connection."""
+        """The number of transactions that were left out of a search by connection id only because
+        their events do not record a connection id.
+        """
 
     def take(self, row: Row, batch: ServedBatch, limit: int) -> list[FoundTransaction]:
         """Scan the file's next batch, and return up to `limit` matching transactions that end in
@@ -151,8 +154,9 @@ class FileScanner:
         allowed: BoolArray,
         matters: BoolArray,
     ) -> None:
-        """Clear `allowed` for the transactions of other connections, among those that end in the
-        batch.
+        """In a search by connection id, set `allowed` to False for each transaction that another
+        connection wrote or that has no logged id. Only transactions that end in this batch of
+        events are checked.
         """
         ids = read_connection_ids(batch, starts, count, crc_bytes=self._crc_bytes)[: len(allowed)]
         self.unnamed += int(np.count_nonzero(allowed & matters & (ids == CONNECTION_ID_NOT_LOGGED)))
@@ -174,8 +178,9 @@ class FileScanner:
         times = read_transaction_times(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
             allowed &= times.time <= self._criteria.until
-            # Stop by the time of arrival, because timestamps may go down again. Nothing that
-            # arrives after the relay was caught up can be older than that moment.
+            # Decide whether the scan is past the searched time range by when the relay received the
+            # events, because commit timestamps need not increase. Once the relay had caught up with
+            # the source, no later transaction can have an earlier commit time.
             arrived = batch.meta.caught_up_time * 1000
             self.is_past = arrived > self._criteria.until + 2 * CLOCK_TOLERANCE_MICROSECONDS
         if times is not None and self._criteria.since is not None:
@@ -215,7 +220,10 @@ class FileScanner:
         )
 
     def _add_part(self, begun: _OpenTransaction, part: _PacketRange) -> None:
-        """Add the next part of a transaction."""
+        """Add the next range of packets to a transaction that spans several batches of events. The
+        packets are only buffered, not parsed, until some event shows that the transaction may match
+        or KEPT_BYTES_MAX is reached.
+        """
         begun.kept.append(part)
         begun.kept_bytes += len(part[0].packets)
         if not begun.matters:

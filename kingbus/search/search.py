@@ -43,7 +43,9 @@ class Search:
     ) -> None:
         self.left = limit
         self.unnamed = 0
-        """The number of transactions that might match if the log named their connection."""
+        """The number of transactions that were left out of a search by connection id only because
+        their events do not record a connection id.
+        """
         self._log = log
         self._criteria = criteria
         self._end = log.state.visible.file, log.state.visible.position
@@ -75,7 +77,10 @@ class Search:
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
     async def _prepare_walk(self) -> FilteredWalk | None:
-        """Set up the walk through the log. Return None while renames are still being followed."""
+        """Choose the binlog files to search, and return an iterator over their relevant parts.
+        Return None while the preliminary scan for table renames is unfinished; each call advances
+        that scan by one step.
+        """
         files, first = self._range = self._range or await self._choose_files()
         if self._follows and files:
             start = files[0].ordinal
@@ -108,8 +113,9 @@ class Search:
             files = [each for each in files if each.ordinal in left]
             if files:
                 first = await moments.near(files[0], criteria.since - 1)
-        # Copy the last file's record. The beginning of that file may be purged while renames are
-        # followed, and the reader must notice that.
+        # Copy the metadata of the last binlog file, which changes in place. If that file's
+        # beginning is purged during the scan for table renames, the later read notices the purge by
+        # comparing with this copy.
         return [*files[:-1], *map(copy_protobuf_message, files[-1:])], first
 
     async def _files_with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
@@ -210,7 +216,9 @@ async def find_transactions_around(
 async def _describe_transaction_at(
     log: ReadableBinlog, file: FileRow, row: Row, position: int
 ) -> FoundTransaction | None:
-    """Describe the transaction that begins at this position of this index row."""
+    """Read and summarize the transaction that begins at the binlog `position`, within the batch of
+    events that `row` describes. Return None if no transaction begins there.
+    """
     walk = FileWalk(log, file, first=row.first)
     scanner = FileScanner(walk.file, SearchCriteria(position=position), TableMapCache())
     while (each := await walk.next_row()) is not None:

@@ -110,8 +110,6 @@ class _TimeParser:
         except OverflowError:
             raise self._build_time_error("is too long ago") from None
 
-    # -- the date ---------------------------------------------------------------------------
-
     def _take(self, word: str) -> None:
         """Interpret one word outside the time of day as a part of the date or as a time zone."""
         lower = word.lower().removesuffix(".")
@@ -177,8 +175,6 @@ class _TimeParser:
             return day if day <= self._now.date() else day.replace(year=day.year - 1)
         except ValueError:
             raise self._build_time_error("has a date that does not exist") from None
-
-    # -- the time zone ----------------------------------------------------------------------
 
     def _combine_with_zone(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
         if clock is None:

@@ -1,6 +1,8 @@
-"""The log with the archive before it, for readers other than replicas.
+"""Presents the archived binlog files and the local log as one continuous log, for searches, exports
+and other readers that are not replicas.
 
-Decides how long an unavailable store is retried, and how many threads wait for it.
+This module decides how long requests to an unavailable archive (S3 or a directory) are retried, and
+how many threads may wait for it.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,9 +21,10 @@ if TYPE_CHECKING:
 STORE_RETRY_TOTAL_SECONDS: Final = 20.0
 STORE_RETRY_PAUSE_SECONDS: Final = 1.0
 STORE_TIMEOUT_SECONDS: Final = 300.0
-"""The timeout of a request to the archive's store.
+"""The timeout of one request to the archive's storage (S3 or a directory).
 
-A mount can hang for ever, but the first reading of a large catalogue takes minutes too.
+A timeout is needed because a network mount can hang for ever. It is long because the first listing
+of a large archive takes minutes.
 """
 ARCHIVE_READER_THREADS: Final = 2
 """The most threads that read the archive at once. Decompressing a chunk keeps a processor busy."""

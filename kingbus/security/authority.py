@@ -41,13 +41,17 @@ RENEWAL_LEAD_TIME: Final = timedelta(days=30)
 CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """New certificates are valid from this much earlier, for members with slow clocks."""
 TRUSTED_FUTURE_GENERATIONS: Final = 4
-"""How many later generations of the CA are trusted, for a member that was down while they
-changed.
+"""How many future generations of the cluster's certificate authority a node already trusts. This
+lets a node rejoin if the authority was rotated while the node was down.
 """
 CA_GENERATIONS_MAX: Final = 200
-"""How many CA generations a member searches for a certificate's issuer. It takes 15 ms, once."""
+"""The maximum number of generations of the cluster's certificate authority that a node tries when
+it looks for a certificate's issuer. Deriving all their keys takes 15 ms, and the result is cached.
+"""
 SERIAL_SUFFIX_BITS: Final = 80
-"""The random part of a serial number that has a prefix of 64 bits. RFC 5280 allows 159 in all."""
+"""The number of random bits in a client certificate's serial number, after the 64-bit prefix that
+is used for revocation. RFC 5280 allows 159 bits in total.
+"""
 
 ClientKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
 
@@ -335,16 +339,20 @@ class Trust:
 
     @classmethod
     def of(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
-        """Return the certificate authorities to trust, according to the log's key announcement.
+        """Determine which of the cluster's certificate authorities this node trusts. The
+        authorities are derived from the cluster key, and `announced` is the Raft log's record of
+        the current key and CA generation.
 
-        A member that lacks a new key uses the former key. Until the member has read an announcement
-        in the log, a former key that it was given may still be the valid key.
+        While the cluster key is being replaced, the former key's authority stays in use, because
+        some members may lack the new key. If no record has been read yet, a former key that this
+        node was given is assumed to be still valid.
         """
         if announced is not None:
             present = secret.chosen(announced.former_id or announced.key_id)
         else:
             present = secret.others[0] if secret.others else None
-        # The announced generation applies only to the announced key, not to a key that replaced it.
+        # Use the CA generation from the Raft log only with the cluster key that it was recorded
+        # for. The authority of any other key starts again at generation 1.
         generation = max(announced.generation, 1) if announced and present else 1
         if present is None or present == secret:
             return cls(secret=secret, generation=generation)
@@ -476,7 +484,9 @@ def parse_certificate(certificate: bytes) -> x509.Certificate | None:
 
 
 def trusted_authorities_pem(secret: ClusterSecret, generation: int) -> str:
-    """Return the CA certificates (PEM) of `generation` and the next GENERATIONS_AHEAD ones."""
+    """Return the CA certificates (PEM) of `generation` and of the next TRUSTED_FUTURE_GENERATIONS
+    generations.
+    """
     return "".join(each.certificate() for each in _accepted_generations(secret, generation))
 
 

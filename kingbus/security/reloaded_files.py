@@ -64,8 +64,8 @@ class ReloadedFiles(Generic[T]):
         self._failed: FileStamps | None = None
         self.value = read()
         self.newest = self.value
-        """The last valid content of the files, even if the check passed to `refresh` kept it from
-        being used.
+        """The most recent valid content that was read from the certificate files. It differs from
+        `value`, the content in use, while the `objection` callback of `refresh` rejects it.
         """
         self.problem = ""
 

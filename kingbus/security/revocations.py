@@ -16,18 +16,21 @@ from kingbus.security.certificate_files import RevocationList
 from kingbus.security.requirement import ConnectionTls, format_x509_name
 
 CLOCK_TOLERANCE_SECONDS: Final = 3600
-"""The margin for revocations that go by time instead of a serial prefix. The leader that issued a
-certificate may have had a faster clock than the leader that revoked it.
+"""When a client name is revoked by time, its certificates that were issued up to this many seconds
+after the revocation count as revoked too. The node that issued a certificate may have had a faster
+clock than the node that revoked it.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Revocations:
-    """The revoked certificates.
+    """The client certificates that are revoked, by the cluster's own certificate authority or by
+    others.
 
-    `times` has the time of revocation for each name, in seconds since 1970. It decides only for
-    names without `serial_prefixes`, which were revoked while a member ran 0.2.0. `lists` are those
-    of other authorities.
+    `serial_prefixes` maps a revoked common name to the serial number prefix of its newer, valid
+    certificates. `times` maps the name to the Unix time of the revocation, and is used only for
+    names without a prefix, which were revoked while a node ran kingbus 0.2.0. `lists` holds the
+    CRLs of other authorities.
     """
 
     times: Mapping[str, int] = field(default_factory=dict)
@@ -36,8 +39,8 @@ class Revocations:
 
     @classmethod
     def of(cls, announced: ClusterKey | None) -> Self:
-        """Read the revocations from the log, where they are part of the cluster key's
-        announcement.
+        """Build the list of revoked client certificates from `announced`, the Raft log's record of
+        the cluster key, in which revocations are stored too.
         """
         revoked = announced.revoked if announced else ()
         return cls(

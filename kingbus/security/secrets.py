@@ -116,8 +116,9 @@ class ClusterSecret:
 
     @classmethod
     def received(cls, keys: bytes) -> ClusterSecret:
-        """Parse a peer's reply, which has the current key and then the others. Raises
-        SecretError.
+        """Parse the cluster keys that another node has sent: the current 32-byte key, followed by
+        the keys that are kept only for decryption. Raises SecretError if a key has the wrong
+        length.
         """
         first, *others = [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)] or [
             b""
@@ -237,7 +238,10 @@ class ClusterSecret:
         return plain.decode()
 
     def announce(self) -> command_pb2.ClusterKey:
-        """Build this key's announcement for the log: its id, and a known text encrypted with it."""
+        """Build the Raft log record that declares this key to be the cluster key. The record holds
+        the key's id and a known text encrypted with the key, so that each node can check that it
+        has the same key.
+        """
         from kingbus.pb import command_pb2
 
         return command_pb2.ClusterKey(
@@ -259,10 +263,11 @@ class ClusterSecret:
         return announced
 
     def taken(self, announced: command_pb2.ClusterKey) -> ClusterSecret:
-        """Return this secret with the announced key as its current key.
+        """Return a copy whose current key is the cluster key that the Raft log record `announced`
+        names.
 
-        The key must be known already, or be contained in the announcement. Otherwise raises
-        WrongKeyError.
+        This node must have that key already, or the record must contain it, encrypted with a known
+        key. Otherwise raises WrongKeyError.
         """
         found = self.chosen(announced.key_id)
         if found is None and announced.HasField("handed"):

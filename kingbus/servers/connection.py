@@ -210,8 +210,6 @@ class SourceConnection:
             if not self._connection.open:
                 raise
 
-    # -- asking -----------------------------------------------------------------------------
-
     async def ask(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
         """Query the source's identity, settings and GTID sets, and set the session variables for a
         binlog dump, as a real replica does before it registers.
@@ -369,7 +367,7 @@ class SourceConnection:
         """
         await self._run(lambda: self._questions.set_gtid_start_position(position))
 
-    # -- a client's statements --------------------------------------------------------------
+    # The following methods support connections that forward a client's statements to the source.
 
     async def server_uuid(self) -> str:
         """Read the uuid that identifies this server."""
@@ -387,8 +385,6 @@ class SourceConnection:
         opened.setblocking(False)
         self._socket = opened
         return opened
-
-    # -- the dump ---------------------------------------------------------------------------
 
     async def start_dump(self, command: int, body: bytes) -> None:
         """Send a binlog dump command to the source and make the socket non-blocking. Afterwards the
@@ -441,8 +437,11 @@ class SourceConnection:
         )
 
     async def readable(self, read: Callable[[], bool]) -> bool:
-        """Wait until the binlog dump has data, by way of `idle_reads.wait_readable`, to which
-        `read` is passed. There is no timeout, so the caller must limit the wait.
+        """Wait, without a timeout, until the source has sent more binlog data. The caller must
+        limit the wait.
+
+        The callback `read` and the result are those of `idle_reads.wait_readable`, which does the
+        waiting.
         """
         assert self._socket is not None, "the dump was started"
         return await idle_reads.wait_readable(self._socket.fileno(), read)

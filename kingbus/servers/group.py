@@ -159,10 +159,11 @@ def known_group_members(config: SourceConfig, source: ReceiverSession | None) ->
 def stored_replication_group(
     config: SourceConfig, source: ReceiverSession | None
 ) -> Mapping[str, str]:
-    """Return what the log has stored about the configured source's replication group.
+    """Return the stored member list of the source's Group Replication group, and the address
+    through which the group was discovered.
 
-    The stored group no longer applies once the first candidate is a server outside it, such as a
-    replica of the relay that replaces the group.
+    Return an empty mapping if nothing is stored, or if the first configured source address is now a
+    server outside that group, such as a replica that has replaced the group.
     """
     if source is None or GROUP_MEMBERS_KEY not in source.variables:
         return {}

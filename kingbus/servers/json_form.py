@@ -1,4 +1,6 @@
-"""Converts dataclasses of plain values and GTID sets to JSON values and back. Pure."""
+"""Converts dataclasses that contain plain values and GTID sets to JSON-compatible values, and back.
+This module does no I/O.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass

@@ -21,9 +21,11 @@ _BACKUP_LOCK_PROBE_SQL: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel
 the backup lock. MySQL checks that lock before it looks for the channel.
 """
 _READ_LOCK_PROBE_SQL: Final = "1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
-"""A SELECT that only tests the global read lock.
+"""The text after SELECT in a query that returns no rows, and only tests whether a session holds the
+global read lock (FLUSH TABLES WITH READ LOCK).
 
-On MariaDB this table is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks it too.
+On MariaDB, `mysql.help_topic` is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks the query
+too.
 """
 
 

@@ -23,7 +23,9 @@ _TARGET_TLS_HINT: Final = (
 
 
 class CertificateRefusedError(ServerRefusedError):
-    """A server answers, but was not sent the password: its TLS does not meet the `LoginPolicy`."""
+    """Raised when a database server answers, but kingbus does not send the password because the
+    server's TLS or certificate does not meet the `LoginPolicy`.
+    """
 
 
 class UnapprovedAddressError(ServerRefusedError):
@@ -52,13 +54,15 @@ class LoginPolicy:
         return self.tls_mode != "preferred"
 
     def options(self) -> list[str]:
-        """List the command-line arguments that give a suggested command the same TLS settings."""
+        """Return the `--target-tls` and `--target-tls-ca` arguments that express this policy, so
+        that a command suggested to the operator uses the same TLS settings.
+        """
         words = ["--target-tls", self.tls_mode] if self.requires_tls else []
         return [*words, "--target-tls-ca", str(self.ca)] if self.ca else words
 
     def context(self) -> ssl.SSLContext:
-        """Build the TLS context for one login. The CA file is read each time, so that a guard
-        notices a new file.
+        """Build the TLS context for one login at a database server. The CA file is read on every
+        call, so that a long-running process such as `kingbus guard` notices a replaced file.
         """
         context = create_bare_tls_context(self.tls)
         if self.ca is not None:
@@ -70,9 +74,11 @@ class LoginPolicy:
         return context
 
     def raise_if_tls_refused(self, address: str, error: Exception) -> None:
-        """Raise CertificateRefusedError if PyMySQL's error is due to this policy.
+        """Raise CertificateRefusedError if PyMySQL could not connect because the server does not
+        meet this policy's TLS requirements.
 
-        PyMySQL reports a failed handshake like a dead server, but such a server may take writes.
+        PyMySQL reports a failed TLS handshake as if the server were down. The two cases must be
+        told apart, because a server with a bad certificate may still accept writes.
         """
         cause = getattr(error, "original_exception", None)
         if not self.requires_tls or isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):

@@ -1,7 +1,8 @@
-"""Reads a server's state into `Facts`, in one form for MySQL and MariaDB, without changing the
-server.
+"""Reads a MySQL or MariaDB server's current state, such as its GTID sets, read-only and semi-sync
+settings and replica status, into a `Facts` object. The server is not changed.
 
-The module `questions` lists the statements that a commit blocks while it waits for semi-sync.
+Some statements hang while a commit waits for a semi-sync acknowledgement; the module `questions`
+lists them.
 """
 
 from collections.abc import Mapping
@@ -52,11 +53,11 @@ _SERVER_STATE_VARIABLES: Final = (
 
 
 def look(server: Server, *, is_brief: bool = False) -> Facts:
-    """Read a server's current state. This call blocks, and raises ServerLostError and
-    ServerRefusedError.
+    """Read a database server's GTID sets, read-only and semi-sync settings, and replica status.
+    This call blocks, and raises ServerLostError and ServerRefusedError.
 
-    With `is_brief`, the privileges and everything that needs a privilege are skipped, because on
-    MariaDB a GRANT that waits for semi-sync blocks SHOW GRANTS.
+    With `is_brief`, skip SHOW GRANTS and every query that needs a privilege, because on MariaDB
+    SHOW GRANTS hangs while a GRANT waits for a semi-sync acknowledgement.
     """
     values = server.variables(_SERVER_STATE_VARIABLES)
     version, server_id = values["version"], int(values["server_id"])
@@ -68,8 +69,8 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     # versions have both names. kingbus uses this variable only on MariaDB to make a server
     # read-only.
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
-    # Skip the replica status if the privilege for it is missing, instead of failing, so that the
-    # caller can later name all missing privileges at once.
+    # If the user lacks the privilege for SHOW REPLICA STATUS, skip that statement instead of
+    # failing, so that the caller can later report all missing privileges in one error.
     sees_links = grants.satisfies_needs(SEE_REPLICATION, dialect)
     semi_sync, persisted = (
         server.semi_sync(),
@@ -137,8 +138,8 @@ def _is_loading_dump(server: Server) -> bool:
     """Return whether a session is loading a dump. MariaDB does not show whether the load has
     finished.
     """
-    # First look for mysqldump's variable alone, because that query is much cheaper than the joins
-    # below.
+    # First check only whether any session has set mysqldump's variable @OLD_UNIQUE_CHECKS. That
+    # query is much cheaper than the joins below, which check whether the import is still running.
     if not server.run_first_accepted_statement(_DUMP_LOAD_SESSIONS_QUERY.format("")):
         return False
     return bool(

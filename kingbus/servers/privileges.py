@@ -60,18 +60,20 @@ _MYSQL_PRIVILEGE_SINCE_VERSION: Final = {
     "SYSTEM_USER": (8, 0, 16),
     "TRANSACTION_GTID_TAG": (8, 3),
 }
-"""The MySQL release that introduced each privilege. Earlier releases require no other privilege
-instead.
+"""Maps a privilege to the MySQL version that introduced it. On older versions, the operation that
+the privilege protects needs no substitute privilege.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrivilegeNeed:
-    """The privileges that are needed for one purpose, by their names in the latest releases.
+    """The MySQL or MariaDB privileges that kingbus needs for one task, named as in the latest
+    server releases.
 
-    `purpose` completes a phrase that begins with "to". `on` is the privilege level. If `on` is
-    None, the privileges are needed on the tables that the procedure works on, or with `on_schemas`
-    on their schemas.
+    `purpose` describes the task for error messages, and follows the word "to", as in "to read the
+    replica status". `on` is the privilege level, by default `*.*`. If `on` is None, the privileges
+    are needed on the tables that the command works on, or with `on_schemas` on the schemas of those
+    tables.
     """
 
     purpose: str
@@ -82,7 +84,9 @@ class PrivilegeNeed:
     on_schemas: bool = False
 
     def names(self, dialect: Dialect) -> list[str]:
-        """List the privileges as this server calls them."""
+        """Return the names of the required privileges for the server's flavor and version. For
+        example, SYSTEM_VARIABLES_ADMIN becomes SUPER on MySQL 5.7.
+        """
         names = (*(self.mariadb if dialect.is_mariadb else self.mysql), *self.both)
         return list(
             dict.fromkeys(
@@ -149,11 +153,14 @@ PROMOTE: Final[PrivilegeNeeds] = (
     SET_VARIABLES_PRIVILEGE,
     *BINLOG_STATUS_PRIVILEGES,
 )
-"""The privileges that a promotion needs on the candidate."""
+"""The privileges that the operator's account needs on a replica in order to promote that replica to
+be the source.
+"""
 _INSTALL_PLUGIN_PURPOSE: Final = "install the semi-sync plugin"
 INSTALL_PLUGIN: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("INSERT",), on=Table("mysql", "plugin")),
-    # Installing the plugin needs CONNECTION_ADMIN too, because `read_only` is on at that time.
+    # INSTALL PLUGIN also needs CONNECTION_ADMIN, because kingbus installs the semi-sync plugin
+    # while the replica still has `read_only` on.
     PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("CONNECTION_ADMIN",)),
 )
 """The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built

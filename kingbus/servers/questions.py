@@ -114,7 +114,9 @@ class SourceQueries(ServerQueries):
         self._version = ""
         self._is_spare = False
         self._shown: dict[str, str] = {}
-        """The variables as SHOW VARIABLES last listed them."""
+        """The server's global variables as SHOW VARIABLES last returned them, by name. A spare
+        connection, which must avoid SHOW VARIABLES, selects only these names.
+        """
         self._hours: str | None = None
 
     @property
@@ -190,10 +192,11 @@ class SourceQueries(ServerQueries):
         return self._add_mariadb_details(info) if is_mariadb else info
 
     def prepare_as_spare(self) -> SpareAccount:
-        """Prepare this connection to be kept open as a spare, for a time when the source accepts no
-        new logins. Call `info` once before.
+        """Prepare this connection to stay open as a spare, which the relay uses when the source
+        accepts no new logins. `info` must have been called once before.
 
-        From now on, `info` sends no statement that a commit waiting for semi-sync can block.
+        After this call, `info` avoids statements such as SHOW VARIABLES, which hang while a CREATE
+        USER or GRANT waits for a semi-sync acknowledgement.
         """
         self._is_spare = True
         self.rows(f"SET SESSION wait_timeout = {SPARE_WAIT_TIMEOUT_SECONDS}")
@@ -364,8 +367,10 @@ class SourceQueries(ServerQueries):
         return SourcePoll(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
     def replication(self, files: Sequence[str]) -> ReplicationState:
-        """Find out whether the server replicates. `files` are binlog file names of its possible
-        sources.
+        """Return whether this server is itself replicating from another server.
+
+        `files` are binlog file names of the servers that it might replicate from. They are used to
+        probe with SOURCE_POS_WAIT if the user may not run SHOW REPLICA STATUS.
         """
         channels = self._replica_status()
         if channels is None:
@@ -407,7 +412,9 @@ class SourceQueries(ServerQueries):
         return "unseen"
 
     def introduce(self, replica_uuid: str) -> None:
-        """Tell the source which replica this connection belongs to."""
+        """Set the user variables `@slave_uuid` and `@replica_uuid`, by which a MySQL source
+        identifies the replica on this connection.
+        """
         self.rows(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
 
     def settings(self) -> SourceSettings:
@@ -523,16 +530,17 @@ class SourceQueries(ServerQueries):
         """Read MariaDB's logged GTID set, its purged GTID set, and the position at which its binary
         log ends.
         """
-        # The GTID position at the start of the oldest file shows what was purged. It is queried
-        # first, because it only grows.
+        # MariaDB has no gtid_purged, so use the GTID position at the start of the oldest binlog
+        # file. Query it before `gtid_binlog_state`, so that a purge in between cannot make the
+        # purged set exceed the executed set.
         oldest = self.rows("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
         text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
         state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
         executed, position = GtidSet.parse(state), parse_gtid_binlog_state(state)
         if format_out_of_order_domains(executed, position):
-            # Read the GTID position directly if the order in `gtid_binlog_state` looks wrong,
-            # because a source that is an earlier kingbus version lists the servers in another
-            # order.
+            # The last GTID listed for each domain in `gtid_binlog_state` is normally the newest. If
+            # the order looks wrong, read `gtid_binlog_pos` instead: the source may be an older
+            # kingbus relay, which lists the GTIDs in another order.
             position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS"))
             executed.update(GtidSet.parse(str(position)))
         return executed, GtidSet.parse(str(Position.parse(text))), position
@@ -603,7 +611,8 @@ class SourceQueries(ServerQueries):
         oldest = self._find_binlog_file()
         if not oldest or self._find_binlog_file(file):
             return True
-        # A missing file that is older than the oldest file was purged, so the log has passed it.
+        # The requested file is missing. If it is older than the source's oldest file, it was
+        # purged, so the binary log has already passed the position.
         return not _binlog_includes_position(file, 0, oldest, 0)
 
     def _find_binlog_file(self, file: str = "") -> str:
@@ -620,12 +629,12 @@ class SourceQueries(ServerQueries):
         return str(rows[0][0]) if rows else ""
 
     def begins_empty(self) -> bool:
-        """Return whether the oldest file has no transaction, and the first later transaction has a
-        GTID.
+        """Return whether the source's oldest binlog file has no transactions, and the first
+        transaction in a later file has a GTID.
 
-        A dump by GTID set then begins with a later file, namely the newest file that needs nothing
-        before it. Returns False if the user may not see events, for which MariaDB requires BINLOG
-        MONITOR.
+        A binlog dump by GTID set would skip such empty files, so the relay must request them by
+        name. Return False if the user may not run SHOW BINLOG EVENTS, for which MariaDB requires
+        BINLOG MONITOR.
         """
         name = ""
         limit = _MARIADB_HEAD_EVENT_COUNT if self._flavor == MARIADB else _MYSQL_HEAD_EVENT_COUNT

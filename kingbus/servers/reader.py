@@ -1,4 +1,6 @@
-"""The queries that commands and the receiver share. Both run them on a blocking connection."""
+"""Defines the blocking queries for a database server's variables, semi-sync state and start time.
+Both the operator's commands and the relay's replication from the source use them.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable

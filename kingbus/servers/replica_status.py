@@ -1,4 +1,6 @@
-"""A row of SHOW REPLICA STATUS, in one form for all flavors and versions. Pure."""
+"""Parses a row of SHOW REPLICA STATUS or SHOW SLAVE STATUS into one form for all versions of MySQL
+and MariaDB. This module does no I/O.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -57,11 +59,11 @@ NO_THREAD_ERROR: Final = ThreadError()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaStatus:
-    """One replication channel of a server.
+    """The state of one replication channel, parsed from a row of SHOW REPLICA STATUS.
 
-    `receives` is Yes, No or Connecting. `received` is None if the server does not list the GTIDs in
-    its relay log. In that case `has_backlog` says whether a part of the relay log is not applied
-    yet.
+    `receives` is the I/O thread's state: Yes, No or Connecting. `received` is the retrieved GTID
+    set, or None if the server does not report it. In that case `has_backlog` says whether the relay
+    log has events that are not applied yet.
     """
 
     name: str = ""

@@ -1,7 +1,9 @@
-"""The privilege with which the relay logs in at a source that has no free connection. Pure.
+"""Checks for the privilege that lets the relay log in at a source which has reached
+`max_connections`. This module does no I/O.
 
-Commits that wait for semi-sync keep their connections, so they can use up `max_connections` while
-the relay is away. A server admits one more connection for an account with this privilege.
+Commits that wait for a semi-sync acknowledgement keep their connections, so they can use up
+`max_connections` while the relay is disconnected. The server admits one more connection for an
+account with this privilege.
 """
 
 from dataclasses import replace
@@ -37,8 +39,9 @@ def may_use_reserved_connection(grants: Grants, dialect: Dialect) -> bool:
     server allows beyond `max_connections`.
     """
     if dialect.is_mariadb:
-        # Ignore the privileges of roles, which cannot be relied on here. Their lines name a grantee
-        # without a host.
+        # On MariaDB, count only privileges granted directly to the account, because a role's
+        # privileges cannot be relied on for a login beyond `max_connections`. In SHOW GRANTS, a
+        # role's lines have no `@host`.
         grants = replace(grants, lines=[line for line in grants.lines if "@" in line])
     return grants.allow(reserved_connection_privilege(dialect)) or grants.satisfies_needs(
         (_CONNECTION_ADMIN,), dialect

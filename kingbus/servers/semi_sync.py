@@ -131,7 +131,9 @@ class SemiSync:
 
     @property
     def installing(self) -> str:
-        """The statement that installs the plugin."""
+        """The INSTALL PLUGIN statement for the source-side semi-sync plugin, with the plugin name
+        that this server version uses.
+        """
         return f"INSTALL PLUGIN {SEMI_SYNC_PREFIX}{self.word} SONAME 'semisync_{self.word}.so'"
 
 

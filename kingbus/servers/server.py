@@ -28,7 +28,9 @@ NAMED_LOCK_TIMEOUT_SECONDS: Final = 15
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The operator's login, which is the same at all servers."""
+    """The MySQL user and password with which an operator's commands log in at the database servers.
+    The same account is used at every server.
+    """
 
     user: str
     password: Secret
@@ -99,8 +101,8 @@ class Server(Client, ServerQueries):
         except ServerRefusedError as error:
             if error.code != _ER_NOT_SUPPORTED_YET:
                 raise
-            # Pretend to hold the lock on Galera, which has no named locks; the command refuses such
-            # a server later in any case.
+            # Galera does not support GET_LOCK, so report the lock as acquired. That is safe,
+            # because the calling command later refuses to work on a Galera node anyway.
             return True
 
     def close(self) -> None:

@@ -116,11 +116,15 @@ class SourceInfo:
     """
     replication: ReplicationState = "unseen"
     applied: Position = field(default_factory=lambda: Position({}))
-    """How far MariaDB has replicated, perhaps without logging it or before its binary log began."""
+    """MariaDB's `gtid_slave_pos`: the last GTID of each domain that the server has applied as a
+    replica. These transactions may be missing from its binary log, for example after a restore.
+    """
 
     @property
     def instance(self) -> tuple[str, str]:
-        """A key that is equal for two connections only if they lead to the same server."""
+        """The server's UUID with its host name, port and data directory. Two connections with equal
+        keys lead to the same server, even if a clone shares the UUID.
+        """
         return self.server_uuid.lower(), self.place
 
     @property
@@ -155,8 +159,9 @@ class SpareAccount:
     connections_max: int
     """The account's `max_user_connections`, or 0 if it has no limit of its own."""
     needs_role: bool
-    """Whether the account may replicate only through a role, so that a waiting commit can block all
-    its statements.
+    """Whether the account has the replication privilege only through a role. While a role is
+    active, a GRANT that waits for a semi-sync acknowledgement blocks every statement of the
+    session.
     """
 
 

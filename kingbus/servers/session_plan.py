@@ -36,8 +36,8 @@ def source_config_problem(config: SourceConfig) -> str:
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
     if config.semi_sync and config.compression:
-        # Refuse semi-sync with compression, because both restart the packet numbers, and no real
-        # source and replica were observed to combine them.
+        # Refuse semi-sync over a compressed connection. Both features reset the packet sequence
+        # numbers, and we have not observed how a real source and replica combine them.
         return "semi-sync over a compressed connection is not available yet"
     if config.semi_sync and config.follow not in {"", PRIMARY}:
         return f"semi-sync needs the primary of a group, and follow is {config.follow}"
@@ -81,8 +81,8 @@ def configured_source_flavor(config: SourceConfig) -> str:
 
 
 def connect_timeout_for_storage(seconds: float | None) -> int:
-    """Convert `connect-timeout` for storing. The default is stored as 0, so that older members
-    accept it.
+    """Convert the `connect-timeout` option to whole seconds for the Raft log. The default is stored
+    as 0, so that nodes of older versions, which do not know the option, accept the entry.
     """
     whole = math.ceil(seconds or 0)
     return 0 if whole == DEFAULT_SOURCE_TIMEOUT_SECONDS else whole

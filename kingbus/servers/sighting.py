@@ -94,7 +94,9 @@ class RowLossSigns:
     skips: Sequence[str]
     lax_flushing: Sequence[str]
     links: Sequence[ReplicaStatus]
-    """The replication channels that bring the source's data."""
+    """The server's replication channels, from SHOW REPLICA STATUS, through which it gets the
+    source's data.
+    """
     are_links_hidden: bool = False
 
     def sighting(self) -> ServerObservation:
@@ -168,8 +170,9 @@ def _classify_past_shutdowns(
     names = [str(each["Log_name"]) for each in files]
     if _read_event_type_at(reader, names[-1], 4) is None:
         return None
-    # Examine all files if `since` is still the newest file. Each server start begins a new file, so
-    # a rewind must have restarted the numbering.
+    # Examine all binlog files if the file seen at the previous check (`since`) is still the newest.
+    # A restart always begins a new file, so the same name means that the binary log was reset and
+    # its numbering began again.
     first = names.index(since) if since in names[:-1] else 0
     has_stopped = False
     for index in reversed(

@@ -18,8 +18,8 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
 BLOCK_BYTES: Final = 512 << 10
-"""The most bytes that are read at once, and thus the most of a result that a session holds in
-memory.
+"""The maximum number of bytes read from the source at once. This also limits how much of a
+forwarded query's result the relay holds in memory.
 """
 _SOCKET_RECV_BYTES: Final = 64 << 10
 _SEND_SECONDS_MAX: Final = 3600.0
@@ -142,7 +142,9 @@ class PassThroughConnection:
         return await self.answer(prepares=command[0] == Command.STMT_PREPARE)
 
     async def answer(self, data: bytes = b"", *, prepares: bool = False) -> list[bytes]:
-        """Read the rest of an answer that begins with `data`, and return its payloads."""
+        """Read the source's response to the last command, and return the payloads of its packets.
+        `data` is the part of the response that has already been received.
+        """
         reader, self.is_asking = AnswerReader(prepares=prepares), True
         with trio.move_on_after(self.seconds):
             try:

@@ -1,13 +1,13 @@
-"""Pulls a source's binary log into the relay.
-
+"""Replicates a source's binary log into the relay. The task that does this on the leader is called
+the receiver.
 | module | contains |
 |---|---|
-| `receiver` | when to connect, and retries |
-| `status` | what operators see of it |
-| `sessions` | the steps of a session |
-| `spare` | connections that every voter keeps ready for a session |
-| `keeper` | what it stores for a failover |
-| `choice/` | which server is pulled from |
-| `stream/` | the dump's way from the socket into the log |
-| `monitor/` | what changes at the servers during a session |
+| `receiver` | the main loop: when to connect to the source, and when to retry |
+| `status` | the receiver's status, as shown to operators |
+| `sessions` | the steps of one replication session, from the login to the binlog dump |
+| `spare` | idle connections to the source, for times when it accepts no new login |
+| `keeper` | records in the Raft log whether a failover would lose commits |
+| `choice/` | decides which database server is the source |
+| `stream/` | carries the binlog events from the socket into the Raft log |
+| `monitor/` | polls the database servers for changes during a session |
 """

@@ -24,8 +24,10 @@ from kingbus.state.instances import record_source_writable
 
 
 class SafetyRecorder:
-    """Keeps the log's record of commit safety and incidents current during one session. `is_on`
-    says whether the source had semi-sync on when the session began.
+    """During one replication session, records in the Raft log whether all commits confirmed by the
+    source are safe in the relay, and whether the source has logged an INCIDENT event.
+
+    `is_on` says whether the source had semi-sync enabled when the session began.
     """
 
     def __init__(
@@ -48,8 +50,8 @@ class SafetyRecorder:
         """
 
     async def note(self) -> None:
-        """Update the log from the latest poll of the source. Raises the same errors as
-        `SourceRecords.choose`.
+        """After a poll of the source, update the Raft log's record of whether confirmed commits are
+        safe and of the last INCIDENT event. Raises the same errors as `SourceRecords.choose`.
         """
         session = self._facts()
         if session.dump is None or not self._records.keeps_promotions:
@@ -80,8 +82,9 @@ class SafetyRecorder:
         quiet = None if session.dump is None else session.dump.quiet_seconds
         since = self._holds_since
         was_quiet = quiet is not None and since is not None and now - quiet > since
-        # An acknowledgement shows that the relay has everything up to that commit, provided that
-        # only the relay can have sent it.
+        # If the source's count of acknowledged commits rose between the last two polls, the relay
+        # has everything up to that commit. This holds only if no other semi-sync replica could have
+        # acknowledged in the relay's place.
         states = [pulse.semi_sync for pulse in session.pulses[-2:] if pulse.semi_sync]
         counts = [each.acknowledged for each in states if each.clients <= each.needed]
         was_acknowledged = len(counts) > 1 and counts[1] > counts[0]
@@ -110,8 +113,9 @@ async def record_semi_sync_off_at_start(
 
 
 async def record_safety_after_error(records: SourceRecords) -> None:
-    """Update the record of commit safety after the receiver has stopped pulling from a source that
-    is still alive.
+    """After replication from a running source has stopped with an error, record in the Raft log
+    that the source may now confirm commits that the relay lacks, unless semi-sync blocks those
+    commits.
     """
     if records.keeps_promotions:
         await records.amend(lambda choice: _store(choice, safety.assess_safety_after_error(choice)))

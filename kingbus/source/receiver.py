@@ -98,8 +98,8 @@ class Timings:
     full, before it ends with an error.
     """
     stable: float = 10.0
-    """The session length after which the retry delay returns to its minimum. A session that stored
-    something also resets the delay.
+    """If a replication session has lasted this many seconds, the delay before reconnecting returns
+    to its minimum. A session that stored any binlog events also resets the delay.
     """
     silent: float = 3.0
     """The time without an answer to the login, or without a heartbeat, after which the source is
@@ -133,15 +133,17 @@ class Receiver:
         batch_bytes: int = BATCH_BYTES,
         channel_name: str = "",
     ) -> None:
-        """Create the receiver and its parts.
+        """Create the task that replicates one channel's binary log from the source, with its helper
+        objects.
 
-        `secret` returns the cluster key once this node has it. `is_full` returns whether the disk
-        reserve is full. `changed` returns an event that is set when the configuration or the leader
-        changes; without it, changes are noticed within half a second. `attached` returns the UUIDs
-        of the cluster's replicas, and `attached_now` does the same after asking all members.
-        `lowest_version` returns the command version that all members understand. `clock` is the
-        wall clock, and `connect` opens a connection to a source. `batch_bytes` is the approximate
-        size of a batch under load. `channel_name` is only for display.
+        `secret` returns the cluster key, which decrypts the source's password, once this node has
+        it. `is_full` returns whether the reserved disk space (`reserve-data-size`) is full.
+        `changed` returns an event that is set when the configuration or the leader changes; without
+        it, changes are noticed within half a second. `attached` returns the cached UUIDs of the
+        cluster's replicas, and `attached_now` asks all nodes for them. `lowest_version` returns the
+        newest Raft log entry version that all nodes understand. `clock` is the wall clock, and
+        `connect` opens a connection to a source. `batch_bytes` is the approximate size of one Raft
+        entry of binlog events under load. `channel_name` is only for display.
         """
         self._node = node
         self._relay = relay
@@ -214,7 +216,8 @@ class Receiver:
         self._looking = trio.CancelScope()
         self._set_status("stopped")
 
-    # -- status -----------------------------------------------------------------------------
+    # The following methods report the state of replication from the source, such as its status and
+    # lag.
 
     def status(self) -> ReceiverStatus:
         """Return the receiver's current status, which is `stopped` on a node that does not lead."""
@@ -231,7 +234,9 @@ class Receiver:
         return derive_receiver_status(self._outcome, self._sessions.facts(), around)
 
     def last_poll(self, address: str) -> ExaminationResult | None:
-        """Return the monitor's latest result for a configured address other than the source's."""
+        """Return the result of the latest poll of a known database server other than the current
+        source, or None if there is no result.
+        """
         return self._monitor.at(address).other
 
     def link(self) -> SessionState:
@@ -298,8 +303,9 @@ class Receiver:
     def _set_status(self, status: str, error: str = "", stop: Problem | None = None) -> None:
         source = self._relay.state.source
         if status in {"connecting", "stopped"} and source is not None:
-            # Keep reporting a diverged history while the source does not answer, because the
-            # operator has to know what it lost.
+            # If the source is recorded to have lost or replaced transactions, keep showing that
+            # error even while the source is unreachable, because the operator needs to know which
+            # transactions are affected.
             differs = self.records.differing().get(source.source_uuid)
             if differs is not None and self._is_current_source(source.source_uuid):
                 status = "error" if status == "connecting" else status
@@ -308,8 +314,8 @@ class Receiver:
         if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
-            # Log the new status only once the source's address is known. Before that, the first
-            # session logs it.
+            # Log the status change only if a source address is known, so that the line can name the
+            # source. The first connection attempt logs its own "connecting" line.
             elif self._sessions.address:
                 _log.info(status, source=self._sessions.address, **self._named)
         self._outcome = replace(self._outcome, status=status, error=error, stop=stop)
@@ -319,7 +325,8 @@ class Receiver:
     def _record_decision_code(self, code: Code | None) -> None:
         self._outcome = replace(self._outcome, code=code)
 
-    # -- failover to another source ---------------------------------------------------------
+    # The following methods let a failover or a password change coordinate with the running
+    # replication.
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
@@ -335,7 +342,9 @@ class Receiver:
             self._looking.cancel()
 
     def note_made_writable(self, address: str) -> None:
-        """Record that a promotion has made the source at `address` writable."""
+        """Record that a promotion has just turned `read_only` off on the source at `address`, so
+        that the status reflects this before the next poll.
+        """
         self._monitor.at(address).note_made_writable()
 
     def reconnect_if_source_was_down(self) -> None:
@@ -352,13 +361,15 @@ class Receiver:
         await self._halted.wait()
 
     def expect(self, config: SourceConfig) -> None:
-        """Announce a configuration that differs only in its password, so that storing it does not
-        end the session. The next session uses the new password.
+        """Announce that `config`, which changes only the source's password, is about to be stored.
+        Storing it then does not interrupt the running replication; the next connection uses the new
+        password.
         """
         if self._outcome.is_running:
             self._expected = config
 
-    # -- running ----------------------------------------------------------------------------
+    # The following methods form the main loop, which replicates from the source and reconnects
+    # after errors.
 
     async def run(self) -> None:
         """Pull from the source whenever this node leads and the receiver is started."""
@@ -427,7 +438,9 @@ class Receiver:
                 await self._replace_lost_dump()
 
     async def _replace_lost_dump(self) -> None:
-        """Connect again if only the dump is silent, as when a firewall has dropped its state."""
+        """Reconnect if the binlog dump has gone silent although the source answers on another
+        connection. That happens when a firewall has silently dropped the dump's TCP connection.
+        """
         with trio.move_on_after(PING_TIMEOUT_SECONDS):
             is_answered = await self.spare.is_read_only() is not None
             # A dump that has not reached the end of the binary log may be silent merely because the
@@ -545,8 +558,9 @@ class Receiver:
         raise AssertionError("a session ends with an error")
 
     def _find_divergence_problem(self, config: SourceConfig, error: KingbusError) -> Problem | None:
-        """Return the problem to report if `error` means diverged histories, or None. Gaps are
-        reported as `source-purged` instead.
+        """If `error` means that the source's transactions have diverged from the relay's, return
+        the problem to show in `kingbus status`, and otherwise None. Transactions that the source
+        has purged are reported separately, as `source-purged`.
         """
         if isinstance(error, HistoryDiffersError):
             return divergence_to_problem(error.differs)
@@ -559,8 +573,9 @@ class Receiver:
         return None
 
     def _count(self, error: KingbusError) -> None:
-        """Record a failed attempt for the status and the monitor. A working dump that ends does not
-        count as a failure yet.
+        """Record the error that ended a replication session, for the status and the source's
+        health. The count of failed attempts rises only if the session never received any binlog
+        events.
         """
         code, hint, fault = None, "", ""
         if isinstance(error, ServerNotUsableError):
@@ -579,16 +594,18 @@ class Receiver:
         self._monitor.wake()
 
     async def _can_retry_at_once(self, error: SourceError) -> bool:
-        """Handle a stream error, and return whether the next session avoids it and so can start at
-        once.
+        """Handle an error in the source's binlog stream. Return True if the next connection can
+        avoid the error, for example by requesting the dump by GTID set, so that no retry delay is
+        needed.
         """
         if self._sessions.retry.adapt_to_error(error):
             return True
         if isinstance(error, ChecksumMismatchError):
             self._metrics.checksum_mismatches.inc()
         if isinstance(error, ReplacedAtSourceError):
-            # Confirm leadership with a majority, because another node may have replaced this dump.
-            # Losing leadership cancels this task.
+            # The source ended this binlog dump because another replica connected with the same
+            # identity, which may be a new leader. Confirm leadership with a Raft majority before
+            # reconnecting; losing it cancels this task.
             with contextlib.suppress(KingbusError):
                 await self._node.read_index()
         return False

@@ -100,8 +100,8 @@ applies only if an already logged-in spare connection is ready for the next atte
 
 
 class ServerNotUsableError(KingbusError):
-    """The receiver does not pull from the server, because the decision about it is to wait or to
-    stop.
+    """Raised when a replication session cannot start because the server at the source's address is
+    unreachable or was rejected as a source. `decision` has the reason.
     """
 
     def __init__(self, decision: Decision) -> None:
@@ -111,7 +111,9 @@ class ServerNotUsableError(KingbusError):
 
 @dataclass(slots=True)
 class RetryPlan:
-    """What the next session must do differently because of the previous session's error."""
+    """Records how the next connection to the source must request the binlog dump, in order to avoid
+    the error that ended the previous connection.
+    """
 
     new_epoch: bool = False
     """Whether to begin a new series of binlog files (an epoch), because the source has a different
@@ -128,11 +130,14 @@ class RetryPlan:
     head_of: str = ""
     """The name of the last binlog file whose header events the relay lacked."""
     needs_head: bool = False
-    """Whether the next session should fetch only the header events of the file `head_of`."""
+    """Whether the next binlog dump should fetch only the header events of the file `head_of`,
+    because the previous dump began in the middle of that file.
+    """
 
     def adapt_to_error(self, error: SourceError) -> bool:
-        """Adjust the next session to `error`. Return whether that session avoids the error, so that
-        it can start at once.
+        """Change how the next binlog dump is requested, so that it avoids the stream error `error`.
+        Return True if the change is expected to help, so that the relay can reconnect without a
+        delay.
         """
         if isinstance(error, DifferentFileError):
             _log.warning("a new epoch begins", reason=str(error))
@@ -163,8 +168,8 @@ class RetryPlan:
 
 
 class Sessions:
-    """Runs the receiver's sessions with the source, one at a time. `facts` describes the current
-    session.
+    """Runs replication sessions with the source, one at a time. A session is one connection, from
+    the login to the end of its binlog dump. `facts` returns the current session's state.
     """
 
     def __init__(
@@ -187,11 +192,11 @@ class Sessions:
         counts: metrics.ReceiverMetrics,
         named: Mapping[str, str],
     ) -> None:
-        """Store the collaborators.
+        """Prepare to run replication sessions with the source of one channel.
 
-        `going_on` is called when events arrive. `full_wait_seconds` is how long a session waits
-        while the disk reserve is full. `named` holds fields to add to log lines. `Receiver`
-        describes the other arguments.
+        `going_on` is called whenever binlog events arrive. `full_wait_seconds` is how long a
+        session waits while the reserved disk space (`reserve-data-size`) is full. `named` holds
+        fields to add to log lines. `Receiver` describes the other arguments.
         """
         self._node = node
         self._relay = relay
@@ -216,8 +221,8 @@ class Sessions:
         self.proposed = 0
         """The number of Raft proposals made by all finished sessions."""
         self._facts = SessionSnapshot()
-        """The fixed part of the session's state. `facts` adds the values that change
-        continuously.
+        """The values of the current replication session that rarely change, such as the source's
+        address. The method `facts` adds the latest polls and the binlog dump's progress.
         """
         self._server: AddressMonitor | None = None
         """The record of logins and polls for the address of the latest replication session."""
@@ -294,8 +299,8 @@ class Sessions:
             _log.info("connecting", source=address)
 
         def context() -> Context:
-            # Never assume that the source is working here, because a different server at its
-            # address means that the source cannot be reached.
+            # Report the source as doubtful at best, because the relay is not connected to it now.
+            # This allows a switch if a different server answers at the source's address.
             now = self._monitor.health(config)
             return Context(
                 health="doubtful" if now == "working" else now,
@@ -337,8 +342,9 @@ class Sessions:
             session = await self._begin_session(config, info)
             await record_semi_sync_off_at_start(self._records, config, info)
             self._recheck_source_decision(login, examined, context())
-            # End the previous leader's dump at MariaDB. This is safe now, because the session's
-            # Raft log entry proves that this node is the leader.
+            # On MariaDB, kill the binlog dump that the previous leader may have left open. That is
+            # safe at this point, because committing the session's Raft log entry has proved that
+            # this node is the leader.
             if word and info.flavor == MARIADB:
                 await connection.kill_previous_dump(self._identity_at_source(config)[0])
             self._metrics.sessions.inc()
@@ -383,7 +389,8 @@ class Sessions:
         host, port = identity.reported(info.address)
         server_id, server_uuid = self._identity_at_source(config)
         await connection.introduce(replica_uuid=server_uuid)
-        # A waiting commit can block the registration. For a spare connection, `SourceWatch`
+        # COM_REGISTER_SLAVE hangs while a GRANT or similar statement waits for semi-sync. A spare
+        # connection is used in just that situation, so skip the registration on it; `SourceWatch`
         # registers later.
         if not connection.is_spare:
             with trio.move_on_after(REGISTER_SECONDS_MAX if self._spare.is_ready else math.inf):
@@ -426,8 +433,9 @@ class Sessions:
         """
         needed = version_needed(Command(receiver_session=ReceiverSession(flavor=MARIADB)))
         if not config.flavor and info.flavor == MARIADB and self._lowest_version() < needed:
-            # Refuse a detected MariaDB source while some node is too old for it. A configured
-            # flavor was already checked when the source was stored.
+            # The source turned out to be MariaDB, but some node runs a kingbus version without
+            # MariaDB support. If the flavor was configured explicitly, this was already checked
+            # when the configuration was stored.
             raise SourceBusyError(
                 f"not every member is known to support a {info.flavor} source",
                 hint="start every member, and upgrade those of an earlier version",
@@ -439,8 +447,8 @@ class Sessions:
         kept = settings_for_new_session(
             self._relay.state, config, lowest_version=self._lowest_version()
         )
-        # Forget the recorded replication group if an operator has named this source, because its
-        # group replaces the old one.
+        # If an operator has just selected this server as the source, discard the stored information
+        # about the previous source's replication group, and use this server's group instead.
         choice = self._records.choice(config)
         is_named = choice.is_new and choice.reason in {REASON_NAMED_BY_OPERATOR, REASON_FAILOVER}
         replaces_group = info.group is not None and is_named
@@ -570,8 +578,9 @@ class Sessions:
         except SourceLostTailError as error:
             if not point.gtid_mode or not point.by_position:
                 raise
-            # The GTID sets match but the binlog file differs, so let the next session compare the
-            # transactions.
+            # The source's binlog file is shorter than the relay's copy, although the GTID sets
+            # match. Treat it as a different file, so that the next session compares the
+            # transactions' content.
             raise DifferentFileError(str(error)) from error
         except (BrokenFileError, HalfTransactionError) as error:
             reached = self._relay.state.visible
@@ -585,8 +594,9 @@ class Sessions:
         except AnonymousTransactionError as error:
             if self._relay.state.is_empty or config.mode == POSITION_MODE:
                 raise
-            # Record the difference now: once the source has purged the anonymous transactions,
-            # nothing else would show that they are missing.
+            # The source has written a transaction without a GTID, which the relay cannot store.
+            # Record that as a divergence now, because no trace of it remains once the source purges
+            # the binlog file.
             raise HistoryDiffersError(
                 differing(info, Difference.WITHOUT_GTIDS, GtidSet())
             ) from error
@@ -625,8 +635,9 @@ class Sessions:
         await keeper.note()
 
     async def _follow(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
-        """Raise OtherMemberError if a group member with the role to follow is available. Log a
-        warning if such a member cannot be pulled from.
+        """If the source lacks the wanted role in its replication group (primary or secondary),
+        raise SwitchGroupMemberError to switch to a member that has the role. Log a warning if no
+        such member is usable.
         """
         before = self.following.problem
         await self.following.check(config, group)

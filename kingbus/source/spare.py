@@ -210,8 +210,9 @@ class SpareConnections:
         needed. A change of password does not invalidate them.
         """
         config = self._relay.state.source_config
-        # Keep spares even while the receiver is stopped: commits pile up then, and the receiver
-        # must still be able to start.
+        # Keep spare connections open even while replication is stopped. Commits waiting for
+        # semi-sync then pile up at the source and may block new logins, so restarting replication
+        # may need a spare connection.
         if config is None or not config.semi_sync or not config.addresses:
             return None
         choice = self._records.choice(config)

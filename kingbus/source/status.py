@@ -65,7 +65,9 @@ class ReceiverStatus:
     problems: tuple[Problem, ...] = ()
     commits_are_safe: bool | None = None
     lapse: UnacknowledgedCommits | None = None
-    """The last commits that this leader has seen the source confirm without an acknowledgement."""
+    """The latest commits that the source confirmed without a semi-sync acknowledgement, as seen by
+    the current leader, or None if there were none.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,14 +77,18 @@ class Outcome:
     status: str = "stopped"
     error: str = ""
     code: Code | None = None
-    """The code of the last decision about the chosen source."""
+    """The reason code of the last decision on whether to replicate from the current source, such as
+    `unreachable`, or None if there is no decision.
+    """
     hint: str = ""
     fault: str = ""
     """The specific problem code of the error, as listed in `health.table`, or "" if the error has
     none.
     """
     stop: Problem | None = None
-    """How the source has diverged from the relay, if that is the error."""
+    """The problem to report if replication stopped because the source's transactions have diverged
+    from the relay's, and otherwise None.
+    """
 
     @property
     def is_running(self) -> bool:
@@ -123,7 +129,9 @@ class SessionSnapshot:
     """
 
     address: str = ""
-    """The address of the source that the receiver is using, or tried last."""
+    """The address of the source from which the relay is replicating, or to which it last tried to
+    connect.
+    """
     semi_sync_word: str = ""
     """The word in the names of the source's semi-sync variables, `master` or `source`. It is ""
     without the plugin.
@@ -137,7 +145,9 @@ class SessionSnapshot:
     warnings: tuple[str, ...] = ()
     """A warning for each setting of the source that keeps transactions from reaching the relay."""
     role_problem: str = ""
-    """Why the relay pulls from a replication group member that does not have the role to follow."""
+    """Why the relay could not switch to a member of the source's replication group with the wanted
+    role (primary or secondary), or "".
+    """
     lapse: UnacknowledgedCommits | None = None
     lockout: Problem | None = None
     """The problem to report if the relay's MySQL account may not use the connection that the source
@@ -159,7 +169,9 @@ class SessionSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusContext:
-    """The inputs to the receiver's status that come from the log, the monitor and the clock."""
+    """The inputs for the replication status that do not belong to the current session: the time,
+    the configured source, and the problems found by polling the database servers.
+    """
 
     now: float
     silent_seconds_max: float
@@ -287,8 +299,8 @@ def _format_running_warnings(outcome: Outcome, session: SessionSnapshot) -> str:
 
 
 def _error_text(outcome: Outcome, session: SessionSnapshot, around: StatusContext) -> str:
-    """Return why no events arrive. A silent source is reported early, because its connection is
-    given up only after a minute.
+    """Return the status text that explains why no binlog events arrive from the source. A silent
+    source is reported after a few seconds, although its connection only times out after a minute.
     """
     text = outcome.error
     if outcome.status != "connecting" and outcome.code not in {Code.UNREACHABLE, Code.CUT_OFF}:
@@ -314,8 +326,8 @@ def _find_waiting_commits_problem(
 
 
 def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
-    """Yield the problems that are stored in the log, an incident or an unfinished promotion,
-    regardless of the receiver's state.
+    """Yield the problems recorded in the Raft log: an INCIDENT event from the source, and an
+    unfinished promotion. They are reported whether or not replication is running.
     """
     if choice is not None and choice.incident:
         yield Problem(

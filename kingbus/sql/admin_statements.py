@@ -33,9 +33,6 @@ USER_NAME_CHARS_MAX: Final = 32
 _T = TypeVar("_T")
 
 
-# These classes represent the parsed statements.
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeSource:
     """A parsed CHANGE REPLICATION SOURCE TO. The options keep their order, and MASTER_* names are
@@ -156,7 +153,8 @@ CHANGE_SOURCE_OPTION_NAMES: Final = frozenset(
 
 PRIVILEGES: Final = frozenset(
     {
-        # These privileges grant a right on a relay (see `accounts.users`).
+        # Granting one of these MySQL privileges lets a relay user do something, such as replicate
+        # or administer users; `accounts.users` has the mapping.
         "ALL",
         "BINLOG_ADMIN",
         "CONNECTION_ADMIN",
@@ -177,7 +175,7 @@ PRIVILEGES: Final = frozenset(
 )
 
 
-# These functions parse the statements that control replication from the source.
+# The following functions parse CHANGE REPLICATION SOURCE, START, STOP and RESET REPLICA, and FLUSH.
 
 
 def parse_change_source(reader: TokenReader) -> ChangeSource:
@@ -291,7 +289,7 @@ def _parse_flush_target(reader: TokenReader) -> str:
     raise reader.error()
 
 
-# These functions parse the statements that manage users.
+# The following functions parse CREATE, ALTER and DROP USER, SET PASSWORD, GRANT and REVOKE.
 
 
 def parse_create_user(reader: TokenReader) -> UserStatement:

@@ -102,8 +102,9 @@ class Administration(Protocol):
         ...
 
     async def note_filtered(self, server_uuid: str, user: str) -> None:
-        """Record that a replica receives only some tables. No leader is needed if that is already
-        recorded.
+        """Record in the Raft log that the replica with this UUID replicates as a user limited to
+        some tables, so that the replica is never promoted. If that is already recorded, this
+        succeeds even without a Raft leader.
         """
         ...
 
@@ -150,8 +151,8 @@ class Administrator(Protocol):
         ...
 
     def is_own(self, user: str | None, host: str) -> bool:
-        """Return whether this is the user's own account. A `user` of None stands for
-        CURRENT_USER.
+        """Return whether `user`@`host` is the account that is executing the statement. A `user` of
+        None stands for CURRENT_USER.
         """
         ...
 
@@ -284,7 +285,8 @@ def _already_in_state_text(statement: ControlReplica, how: str) -> str:
     return f"Replication thread(s) for channel '{statement.channel}' are already {how}."
 
 
-# The code below interprets the options of CHANGE REPLICATION SOURCE.
+# The code below interprets the options of CHANGE REPLICATION SOURCE, such as SOURCE_HOST and
+# SOURCE_SSL.
 
 _IGNORED_OPTION_REASONS: Final = {
     "GET_SOURCE_PUBLIC_KEY": "a relay requests the source's key when it needs it",

@@ -55,7 +55,8 @@ def describe_change_for_audit(statement: Statement) -> str:
                 f"{action} REPLICA{' ALL' if everything else ''}{_format_channel_clause(channel)}"
             )
         case ChangeSource(options=options, channel=channel):
-            # The address comes first, because a long audit line is truncated.
+            # List SOURCE_HOST and SOURCE_PORT before the other options, so that they survive if the
+            # audit log truncates a long line.
             ordered = sorted(
                 dict(options).items(), key=lambda each: each[0] not in _SOURCE_ADDRESS_OPTIONS
             )

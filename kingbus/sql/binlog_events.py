@@ -119,7 +119,8 @@ async def _collect_events_from(
         begins = max(row.start_position, row.cut_position)
         if position > begins:
             return False
-        # A file whose beginning is missing is listed from its first stored event.
+        # The relay does not have the beginning of this binlog file, so list the events from the
+        # first one that it has stored.
         position = begins
         first = await log.find_row(row, position)
         if first is None:
@@ -129,7 +130,8 @@ async def _collect_events_from(
         if page.take(await rows.batch(found), found.row.packets, position):
             return True
         if not page.found and found.index >= first.index:
-            # No event starts at the requested position, which is valid only at the end of the file.
+            # No binlog event starts at the requested position. That is an error, unless the
+            # position is the end of the file, where the result is simply empty.
             return position >= row.end_position
     return True
 
@@ -176,9 +178,9 @@ class _EventRowCollector:
         self._limit = limit
 
     def take(self, batch: ServedBatch, packets: int, position: int) -> bool:
-        """Add a batch's events from `position` on, considering only its first `packets` packets.
-
-        Returns whether the row limit has been reached.
+        """Add a result row for each binlog event in `batch` from the file position `position` on,
+        reading only the first `packets` protocol packets. Return True once the statement's LIMIT is
+        reached.
         """
         start = 0
         if not self.found:

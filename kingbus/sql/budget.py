@@ -54,7 +54,9 @@ class StatementBudget:
             raise work_limit_exceeded_error(of, STATEMENT_STEPS_MAX)
 
     def make(self, characters: int, of: str) -> None:
-        """Charge the creation of a string of this length. Over the limit, raise error 1301."""
+        """Count a newly created string of this many `characters` against the SQL statement's limit
+        on generated text. Over the limit, raise error 1301, whose message names the operation `of`.
+        """
         self._made += characters
         self._spent += characters >> 8
         if self._made > GENERATED_CHARS_MAX:

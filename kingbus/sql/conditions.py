@@ -85,8 +85,10 @@ class LikePattern:
         self._any, self._runs, self._end = anything, runs, place
 
     def follow(self, text: str, places: int = 1) -> int:
-        """Advance the match over `text`. Both `places` and the result are bit masks of the
-        positions reached in the pattern.
+        """Feed the next part of a text to the LIKE matcher, and return the new match state.
+
+        The state is a bit mask of the positions reached in the pattern. Pass the previous result as
+        `places`, or the default for the start of the text.
         """
         letters, runs, anything = self._letters, self._runs, self._any
         for letter in text:

@@ -48,8 +48,8 @@ _USER_VARIABLE_COLUMN_BYTES: Final = 201326580
 """The column length that MySQL 9.7 reports for a user variable."""
 
 _LIKE_CHARS_PER_YIELD: Final = 4096
-"""The number of characters that LIKE matches before it charges the budget and may yield to other
-tasks.
+"""How many characters of a long text LIKE matches at a time. Between these pieces, the statement's
+work limit is checked and other tasks may run.
 """
 
 Row = Sequence[Value]
@@ -221,7 +221,8 @@ async def _evaluate_case(case: Case, scope: Scope) -> Value:
     return await evaluate(case.otherwise, scope)
 
 
-# The code below evaluates function calls.
+# The code below evaluates calls of SQL functions, including the GTID functions and aggregates such
+# as COUNT.
 
 _GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, Scope], Awaitable[Value]]]] = {
     "binlog_gtid_pos": lambda one, other, scope: binlog_gtid_pos(
@@ -334,7 +335,7 @@ def _group_concat(values: Sequence[Value]) -> str:
     return ",".join(parts)
 
 
-# The code below describes the columns of a result set.
+# The code below determines the name, type and flags of each column in a result set.
 
 
 def describe_result_column(

@@ -82,8 +82,8 @@ between AND and the comparisons.
 
 _NOT_OPERAND_PRECEDENCE: Final = 5
 SUM_OPERAND_PRECEDENCE: Final = 10
-"""The minimum precedence of an operand of plus or minus. Parsing at this rank stops before a `+` or
-`-`.
+"""The operator precedence at which to parse one operand of `+` or `-`. Parsing at this level
+consumes `*` and `/`, but stops before the next `+` or `-`.
 """
 _COLLATE_PRECEDENCE: Final = 12
 """Precedence of BINARY and COLLATE."""

@@ -57,7 +57,7 @@ class Function:
     """Whether the result is NULL if any argument is NULL."""
 
 
-# The code below implements the date and time functions.
+# The code below implements SQL's date and time functions, such as NOW and TIMEDIFF.
 
 
 def _format_statement_time(session: Session, arguments: list[Value], form: str) -> str:
@@ -188,7 +188,7 @@ def add_interval(value: Value, number: Value, unit: str) -> Value:
         return None
 
 
-# The code below implements the string and numeric functions.
+# The code below implements SQL's string and numeric functions, such as SUBSTRING and ROUND.
 
 
 def _wrap_string_function(
@@ -283,7 +283,8 @@ def _make_greatest_or_least(operator: str) -> Callable[[Session, list[Value]], V
     return found
 
 
-# The code below implements the functions that describe the session, and lists all functions.
+# The code below implements the SQL functions that describe the session, such as USER and DATABASE,
+# and then lists all supported functions.
 
 
 def _session_user_and_host(session: Session, _arguments: list[Value]) -> Value:
@@ -324,7 +325,9 @@ def _abs(_session: Session, arguments: list[Value]) -> Value:
 
 
 def _floor(number: int | Decimal) -> int:
-    """Round down. Unlike `math.floor`, the division refuses a number with too many digits."""
+    """Round a number down, for SQL's FLOOR and CEIL. Unlike `math.floor`, Decimal's `//` raises an
+    error for a number with too many digits instead of building a huge integer.
+    """
     truncated = int(number // 1)
     return truncated - 1 if number < truncated else truncated
 

@@ -183,7 +183,7 @@ async def _execute_purge_logs(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
     return await session.properties.purge_binlogs(before=max(0.0, before - purge.seconds))
 
 
-# The code below executes SET statements.
+# The code below executes SET statements, which assign user variables and session variables.
 
 
 async def _execute_assignment(assignment: Assignment, scope: Scope) -> None:

@@ -24,27 +24,32 @@ class Route(Enum):
     SOURCE = auto()
     RELAY = auto()
     BOTH = auto()
-    """Both servers execute the statement, which is a SET of variables that the dump reads."""
+    """Both the source and the relay execute the statement. It is a SET of user variables that
+    affect a later binlog dump, such as `@master_heartbeat_period`.
+    """
     PREVIOUS = auto()
-    """The server that answered the previous statement answers, as for SHOW WARNINGS."""
+    """The statement goes to whichever server, source or relay, answered the client's previous
+    statement. SHOW WARNINGS needs this.
+    """
     KILL = auto()
-    """The relay executes a KILL of a connection id from its own greeting; the source executes any
-    other KILL.
+    """A KILL statement. The relay executes it if the id is a connection id that the relay gave out
+    in its handshake, and otherwise forwards it to the source.
     """
     FILES = auto()
-    """The relay answers SHOW BINARY LOGS, and adds what the source has written beyond the relay's
-    end.
+    """SHOW BINARY LOGS. The relay lists its own binlog files, and adds the part of the source's
+    binary log that it has not received yet.
     """
     GTID_POSITION = auto()
-    """The source answers BINLOG_GTID_POS for a position that it has just reported; otherwise the
-    relay answers.
+    """A call of MariaDB's BINLOG_GTID_POS. The source answers if the file position is one that the
+    source has just reported to this client; otherwise the relay answers from its own files.
     """
     SOURCE_NAMES = auto()
-    """The source answers, but only if it uses the same file names as the relay, because the names
-    cannot be translated in this statement.
+    """A statement that involves binlog file names in a way that the relay cannot translate. It is
+    forwarded to the source only if the source and the relay use the same file names.
     """
 
-    # For the following routes the source answers, and the relay amends the answer.
+    # Statements with the following routes are forwarded to the source, and the relay then replaces
+    # the values in the result that concern its own binary log or accounts.
     POSITION = auto()
     LOG_TABLE = auto()
     STATUS = auto()
@@ -55,7 +60,9 @@ class Route(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RoutedStatement:
-    """The route of a statement, with the parsed statement if the relay can parse it."""
+    """The decision whether the source or the relay answers a client's SQL statement (`route`), with
+    the parsed statement if the relay can parse it.
+    """
 
     route: Route
     statement: Statement | None = None
@@ -73,7 +80,9 @@ RELAY_BINLOG_VARIABLES: Final = SEMI_SYNC_ENABLED_VARIABLES | {
     "gtid_mode",
     "gtid_purged",
 }
-"""The system variables that describe what a dump sends, and so must have the relay's values."""
+"""The system variables that describe the binlog stream which a client gets from the relay. They
+show the relay's values even when the client's query is forwarded to the source.
+"""
 SYSTEM_SCHEMAS: Final = frozenset({"information_schema", "performance_schema"})
 
 _LOCALLY_ANSWERED_VARIABLES: Final = RELAY_BINLOG_VARIABLES | {
@@ -312,8 +321,9 @@ def _route_show(show: Show) -> RoutedStatement:
         return RoutedStatement(Route.SLAVE_STATUS, show)
     name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
     if name in SEMI_SYNC_ENABLED_VARIABLES:
-        # The relay answers, because the source may lack the semi-sync plugin or this spelling of
-        # the variable.
+        # The relay itself answers whether semi-sync is enabled, because the client will replicate
+        # from the relay. The source may lack the plugin, or know the variable only under its other
+        # name (`master` or `source`).
         return RoutedStatement(Route.RELAY, show)
     is_known = name in _LOCALLY_ANSWERED_VARIABLES or name.startswith("rpl_semi_sync_")
     return RoutedStatement(_ROUTES_BY_SHOW_KIND.get(show.what, Route.SOURCE), show, is_known)

@@ -97,8 +97,8 @@ async def _charge_budget_and_yield(scope: Scope, steps: int, of: str) -> None:
 
 
 def _fold_case(value: Value, scope: Scope, of: str) -> Value:
-    """Convert a string to lower case for comparisons, and charge the copy to the budget. Other
-    values are returned unchanged.
+    """Return a string in lower case, so that GROUP BY and ORDER BY ignore case, and count the copy
+    against the statement's text limit. Values of other types are returned unchanged.
     """
     if not isinstance(value, str):
         return value
@@ -182,7 +182,7 @@ def _union_column(one: Column, other: Column) -> Column:
     return replace(one, type=kind, flags=ColumnFlag(0))
 
 
-# The code below evaluates the FROM clause.
+# The code below evaluates the FROM clause of a SELECT, including its joins.
 
 
 async def _evaluate_from_clause(tables: Sequence[Table], scope: Scope) -> _FromRows:
@@ -260,7 +260,7 @@ def _resolve_using_column(names: dict[str, int], name: str, scope: Scope) -> Exp
     return Word(name, full[0].rpartition(".")[0]) if full else Word(name, scope.clause)
 
 
-# The code below evaluates the clauses from WHERE to LIMIT.
+# The code below evaluates a SELECT's WHERE, GROUP BY, HAVING, ORDER BY and LIMIT clauses.
 
 
 async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
@@ -275,7 +275,8 @@ async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column
             row for row in rows if is_sql_true(await evaluate(query.where, replace(where, row=row)))
         ]
     scopes = await _build_result_row_scopes(query, items, rows, source.scope)
-    # Other tasks can run while the select list is evaluated for each row.
+    # Evaluate the select list for each row or group. The `await` lets other tasks run during a
+    # large query.
     made = [(await _evaluate_select_list(items, each), each) for each in scopes]
     examples = made[0][0] if made else [None] * len(items)
     columns = [

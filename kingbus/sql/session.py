@@ -88,8 +88,8 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     def source_nodes(self) -> Sequence[SourceNode]:
-        """Return the nodes that serve this channel's replicas; an empty list if replicas should not
-        move between nodes.
+        """Return the cluster nodes among which a replica with SOURCE_CONNECTION_AUTO_FAILOVER may
+        switch. The list is empty if replicas of this channel should not move between nodes.
         """
         ...
 
@@ -153,11 +153,11 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
-        """Purge, on all nodes, the files before the file `to`, or the files last written before the
-        Unix time `before`.
+        """Execute PURGE BINARY LOGS on all nodes: remove the binlog files before the file `to`, or
+        those last written before the Unix time `before`.
 
-        Returns notes that name the replicas which the purge cuts off. Raises MySQLError, such as
-        error 1373 for an unknown file.
+        Return notes that name the replicas which still need the purged files. Raises MySQLError,
+        such as error 1373 for an unknown file.
         """
         ...
 
@@ -253,7 +253,9 @@ class Session:
     the statement.
     """
     check_login: Callable[[], None] = lambda: None
-    """Updates the user's rights. Raises 1045 if the login is no longer valid."""
+    """A callback that reloads the logged-in user's privileges. It raises MySQL error 1045 if the
+    login is no longer valid, for example because the account was dropped.
+    """
     user_variables: UserVariables = field(default_factory=UserVariables)
     notes: Sequence[Note] = ()
     error: Note | None = None
@@ -308,8 +310,8 @@ class Session:
             raise relay_has_no_tables_error(what)
 
     def is_own(self, user: str | None, host: str) -> bool:
-        """Return whether this is the user's own account. A `user` of None stands for
-        CURRENT_USER.
+        """Return whether `user`@`host` is the account with which this session is logged in. A
+        `user` of None stands for CURRENT_USER.
         """
         return user is None or (user, host) == (self.user, self.account_host)
 

@@ -70,7 +70,8 @@ async def show(show: Show, scope: Scope) -> ResultSet:
         case "processlist" | "full processlist":
             return _show_processlist(session, connections, full=show.what.startswith("full"))
         case "binlog events":
-            # Events reveal the content of statements, so the right to monitor is not enough.
+            # SHOW BINLOG EVENTS reveals the text of statements, so REPLICATION CLIENT is not
+            # enough, as it is for the other replication SHOW statements.
             session.require(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
             if session.is_filtered:
                 raise table_filter_denied_error("SHOW BINLOG EVENTS")

@@ -24,8 +24,6 @@ from kingbus.sql.syntax_tree import Expression, Literal, Select
 from kingbus.sql.tokens import Kind, syntax_error_near
 from kingbus.state.accounts import ANY_HOST
 
-# These classes represent the parsed statements.
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment:
@@ -139,7 +137,7 @@ Statement = (
 )
 
 
-# The code below parses SQL text into the statement classes.
+# The code below parses SQL text into the statement classes defined above.
 
 _INTERVAL_SECONDS = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
 """Units of INTERVAL with a fixed length."""
@@ -188,7 +186,7 @@ instead of 1064.
 
 
 class _Parser(SelectReader):
-    # Each method below parses one kind of statement or clause.
+    # Each method below parses one kind of SQL statement or clause from the token stream.
 
     def statement(self) -> Statement:
         if self.next.kind is Kind.END or self.operator(";"):
@@ -412,7 +410,8 @@ class _Parser(SelectReader):
         words: list[str] = []
         while self.next.kind in {Kind.WORD, Kind.QUOTED} or self.operator(","):
             if self.next.is_word("CONSISTENT"):
-                # A client that reads tables in such a snapshot would conclude that there are no
+                # Refuse WITH CONSISTENT SNAPSHOT. A backup or CDC client uses it to copy tables,
+                # and would wrongly conclude that the database is empty, because a relay has no
                 # tables.
                 raise relay_has_no_tables_error("START TRANSACTION WITH CONSISTENT SNAPSHOT")
             if self.next.kind in {Kind.WORD, Kind.QUOTED}:

@@ -12,8 +12,8 @@ ACKNOWLEDGED_STATUS_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
 
 
 class Process(Protocol):
-    """The part of `queries.ProcessRow` that status values need: the command that a connection is
-    running.
+    """One row of SHOW PROCESSLIST, reduced to the Command column, which is needed to count the
+    binlog dump threads. `queries.ProcessRow` implements this protocol.
     """
 
     @property

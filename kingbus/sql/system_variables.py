@@ -59,7 +59,9 @@ class VariableProperties(Protocol):
 
 
 class Origin(Enum):
-    """Where a variable's value comes from."""
+    """Where the relay gets the value of a system variable: from the source, from its own state,
+    from a constant, or from the client's session.
+    """
 
     SOURCE = "the source, at the receiver's last connection; MySQL's default before"
     RELAY = "this relay; never NULL, because that would crash replicas"
@@ -68,7 +70,9 @@ class Origin(Enum):
 
 
 class ExistenceCondition(Enum):
-    """The condition for a variable to exist."""
+    """The condition under which the relay offers a system variable, such as the source being
+    MariaDB. Otherwise, reading the variable raises error 1193.
+    """
 
     NOTHING = ""
     MYSQL = "a source of this flavor"

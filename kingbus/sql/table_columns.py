@@ -213,8 +213,9 @@ TABLES_USING_QUERY_SPELLING: Final = frozenset(
         "user_privileges",
     }
 )
-"""In these tables a column's name is spelled as in the query. The other tables of
-information_schema keep their own spelling, in upper case."""
+"""The information_schema tables for which MySQL names a result column as the query spelled it. For
+the other tables, the result uses the table's own upper-case column name.
+"""
 
 _COLUMN_TYPES_BY_LETTER: Final = {
     "i": ColumnType.LONG,

@@ -31,7 +31,9 @@ have one line per server.
 
 
 class Kind(Enum):
-    """The kind of a token."""
+    """The lexical category of an SQL token, such as a keyword or name, a string literal, or an
+    operator.
+    """
 
     WORD = auto()
     QUOTED = auto()

@@ -1,4 +1,6 @@
-"""How users are identified in the log: by name and the addresses that they connect from."""
+"""Builds the keys that identify the relay's user accounts in the Raft log. As in MySQL, an account
+is a user name and a host pattern.
+"""
 
 from typing import Final
 
@@ -8,9 +10,11 @@ ANY_HOST: Final = "%"
 
 
 def account_key(name: str, host: str = ANY_HOST) -> str:
-    """Return the key of an account in the log and the relay state.
+    """Return the key under which the account `name`@`host` is stored in the Raft log and the
+    replicated state.
 
-    The key of an account for any host is the name alone, as in earlier versions.
+    For the host `%` the key is the name alone, which keeps it compatible with kingbus versions
+    whose accounts had no host.
     """
     return name if host in {"", ANY_HOST} else f"{name}\0{host}"
 

@@ -1,7 +1,9 @@
-"""The addresses at which guards may log in, because an administrator has named them.
+"""Keeps the list of database addresses at which the failover guards (`kingbus guard`) may log in.
 
-Whoever answers at an address can ask for a guard's password, and the role `operate` can record any
-address. The log has no list as long as only administrators, or members of 0.4.0, have recorded
+An administrator must approve each address, because any server that answers there can ask for a
+guard's password, and a user with the role `operate` can record any address.
+
+No explicit list is stored as long as only administrators, or nodes of version 0.4.0, have recorded
 addresses: until then every recorded address counts as approved. The list is stored before the first
 request with which anybody else could record or remove an address.
 """

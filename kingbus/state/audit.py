@@ -9,15 +9,19 @@ if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
 
 AUDIT_VERSION: Final = 6
-"""The first format version whose commands and stored records can contain audit lines."""
+"""The lowest format version of Raft log commands and saved relay states that can contain lines of
+the audit log.
+"""
 LINES_MAX: Final = 1000
 AUDIT_LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10
 
 
 def apply_audit(state: "RelayContents", added: AuditLines) -> str:
-    """Append lines to the audit log and drop the oldest. Returns why the command is ignored, or
-    "".
+    """Append lines to the replicated audit log, and drop the oldest lines that exceed the log's
+    size limits.
+
+    Returns "" on success. If a line is too long, nothing is appended and the reason is returned.
     """
     limits = LineSizeLimits(
         lines_max=LINES_MAX, line_bytes_max=AUDIT_LINE_BYTES_MAX, bytes_max=BYTES_MAX

@@ -11,8 +11,8 @@ from typing import Final
 from kingbus.pb.command_pb2 import Authentication, MemberAttributes
 
 AUTHENTICATION_VERSION: Final = 11
-"""The first command version in which a node announces to the cluster that its configuration
-requires clients to log in.
+"""The lowest format version of Raft log commands with which a node can tell the cluster that the
+node's configuration requires clients to log in.
 """
 
 
@@ -39,8 +39,10 @@ def build_auth_announcement(
     members: Mapping[int, MemberAttributes],
     present: Container[int],
 ) -> Authentication | None:
-    """Return the authentication requirement that a member should announce, or None if none is
-    needed.
+    """Build the record with which this cluster member tells the other members whether its
+    configuration requires clients to log in.
+
+    Returns None if the member requires no login and has never announced a requirement.
     """
     replaces = set(members[member_id].authentication.replaces)
     if configured.required:
@@ -57,10 +59,11 @@ def build_auth_announcement(
 def merge_stored_authentication(
     announced: MemberAttributes, stored: MemberAttributes | None
 ) -> None:
-    """Merge a member's stored authentication requirement into its newly announced attributes.
+    """When a cluster member announces its attributes again, carry over the login requirement that
+    the member announced earlier.
 
-    A member that is far behind after a snapshot may not know its own earlier announcement. A
-    requirement therefore ends only when the member explicitly says so.
+    A member that is far behind after a Raft snapshot may not know its own earlier announcement. A
+    login requirement therefore ends only when the member explicitly withdraws the requirement.
     """
     if stored is None or not stored.HasField("authentication"):
         return

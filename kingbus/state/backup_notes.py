@@ -7,7 +7,11 @@ from kingbus.state.contents import RelayContents
 
 
 def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
-    """Register or forget a backup. Returns why the command is ignored, or ""."""
+    """Add a database backup to the cluster's list of registered backups, or remove a backup from
+    the list.
+
+    Returns "" on success, and otherwise the reason why nothing was changed.
+    """
     before = state.backups.get(note.name)
     changed = dict(state.backups)
     if note.forgotten:

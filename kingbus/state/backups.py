@@ -30,7 +30,9 @@ class Backup(NamedTuple):
 
     @classmethod
     def of(cls, note: BackupNote) -> Self:
-        """Decode a backup from its record in the log. Raises MalformedGtidSetError."""
+        """Build a registered backup from the protobuf message that the Raft log stores. Raises
+        MalformedGtidSetError if the backup's GTID set is invalid.
+        """
         return cls(GtidSet.decode(note.gtids), note.time)
 
     def note(self, name: str) -> BackupNote:

@@ -1,7 +1,9 @@
-"""Checks that an event batch continues the log exactly. All nodes ignore a batch that does not.
+"""Validates a batch of binlog events before the batch is applied: the events must continue the
+stored binlog exactly.
 
-Each function returns what is wrong, or "". None of them changes the state. A new check also
-belongs in `steady_batches`.
+All nodes ignore an invalid batch. Each function returns a description of the error, or "" if there
+is no error, and never changes the relay state. A check that is added here must also be added to the
+fast path in `steady_batches`.
 """
 
 from collections.abc import Sequence
@@ -71,7 +73,9 @@ def _find_session_error(state: RelayContents, meta: EventBatch | SourceSkip) -> 
 
 
 def _find_packet_offset_error(meta: EventBatch, packet_bytes: int) -> str:
-    """Return what is inconsistent about the batch's packet offsets and binlog positions, or ""."""
+    """Check that the packet offsets, transaction starts and binlog positions in a batch of binlog
+    events are consistent with each other. Returns a description of the first error, or "".
+    """
     if len(meta.packet_offsets) % 4 or not meta.packet_offsets:
         return "a batch without whole packet offsets"
     offsets = _decode_uint32_array(meta.packet_offsets)
@@ -115,8 +119,8 @@ def _is_increasing(numbers: Uint32Values, more_than: int) -> bool:
 
 
 def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
-    """Return why the batch neither continues the open binlog file nor validly begins a new file, or
-    "".
+    """Check that a batch of binlog events either continues the newest binlog file exactly at its
+    end, or correctly begins a new file. Returns a description of the error, or "".
     """
     if meta.HasField("file_start"):
         if state.open_transaction is not None or state.ends_in_event:
@@ -151,17 +155,18 @@ def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
 
 def _was_binlog_name_used(state: RelayContents, name: str) -> bool:
     """Return whether a binlog file with this name was already received from the current source,
-    even if it was purged since.
+    even if that file has since been purged.
 
-    `state.files` is not used, because nodes that started from different snapshots must give the
-    same answer.
+    The list of stored files is not consulted, because every node must give the same answer, and
+    nodes that started from different Raft snapshots store different files.
     """
     names, epoch = state.names_used, state.epoch
     return epoch in {names.get(name), names.get(f"e{epoch}-{name}")}
 
 
 def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
-    """Return how the batch's transaction boundaries contradict each other or the relay state, or
+    """Check that the transaction boundaries in a batch of binlog events agree with each other, and
+    with any incomplete transaction from the previous batch. Returns a description of the error, or
     "".
     """
     packets = len(meta.packet_offsets) // 4
@@ -190,7 +195,9 @@ def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
 
 
 def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange]) -> str:
-    """Return why the batch's GTIDs are invalid, or "". No transaction may be stored twice."""
+    """Check that the GTIDs in a batch of binlog events are well-formed and new, so that no
+    transaction is stored twice. Returns a description of the error, or "".
+    """
     count = 0
     named = 0
     reached: dict[tuple[bytes, str], int] = {}
@@ -210,7 +217,8 @@ def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidR
         reached[uuid, tag] = last
     if count != len(meta.transaction_packets) // 4:
         return f"{count} GTIDs for {len(meta.transaction_packets) // 4} transactions"
-    # Ascending GTID numbers cannot repeat, so the costly set is rarely built.
+    # Count the distinct GTIDs to find duplicates only if the GTID numbers do not ascend. Ascending
+    # numbers cannot repeat, and building the set is slow.
     if not rises and gtid_set_from_ranges(runs).count() != named:
         return "a transaction is in the batch twice"
     if state.open_transaction is not None and state.open_transaction.gtid.uuid:

@@ -1,6 +1,8 @@
-"""Builds the database row that describes one event batch.
+"""Builds the metadata (`BatchRow`) that a node stores in RocksDB for each batch of binlog events:
+file, positions and GTIDs.
 
-This module must not depend on the relay state: a row depends only on the batch and its file.
+This module must not depend on the relay state, because the metadata depends only on the batch and
+its binlog file.
 """
 
 from collections.abc import Iterable
@@ -17,7 +19,9 @@ anonymous transactions.
 
 
 def build_batch_row(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
-    """Build the database row for a batch in the binlog file with the ordinal `file`."""
+    """Build the metadata that is stored in RocksDB for a batch of binlog events: positions, GTIDs
+    and size. `file` is the sequence number (ordinal) of the batch's binlog file.
+    """
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
     packets = len(meta.packet_offsets) // 4
     return BatchRow(
@@ -60,8 +64,8 @@ def add_sendfile_fields(row: BatchRow, meta: EventBatch) -> None:
 
 
 def clear_sendfile_fields(row: BatchRow) -> None:
-    """Remove the fields that `add_sendfile_fields` added, because a partly sent batch has to be
-    read.
+    """Remove from an event batch's metadata the fields that `add_sendfile_fields` added. A batch of
+    which replicas get only a part cannot be sent straight from disk.
     """
     row.ClearField("first_sequence")
     row.ClearField("last_time")

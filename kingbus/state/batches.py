@@ -1,8 +1,8 @@
-"""Applies event batches: each batch adds a database row, records its GTIDs and moves the visible
-end.
+"""Applies batches of binlog events to the relay state.
 
-`apply_batch` returns why a batch is ignored, or "". The fast path in `steady_batches` must produce
-the same state.
+Each batch gets a metadata row in RocksDB, adds its GTIDs to the executed set, and advances the
+position up to which replicas may read. `apply_batch` returns the reason why an invalid batch is
+ignored, or "". The fast path in `steady_batches` must produce the same state.
 """
 
 from collections.abc import Iterable
@@ -59,18 +59,19 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
         changes.visible_moved = True
         move_visible_end(state, changes.index, meta)
     if meta.HasField("file_start"):
-        # Save the relay state at once if files were deleted. A saved state may lack files that
-        # began later, but must not name deleted files.
+        # Save the relay state at once if binlog files were deleted. After a restart, the saved
+        # state may lack newer files, but must never refer to a deleted file.
         changes.checkpoint = bool(changes.deleted_files)
         changes.checkpoint_due = state.is_checkpoint_due
     return ""
 
 
 def apply_source_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
-    """Advance the position that replicas may read past a range of the binlog that the source did
-    not send.
+    """Record that the source skipped a range of its binlog, and let replicas read up to the end of
+    that range.
 
-    This is for a range that no events follow yet. Returns why the command is ignored, or "".
+    This command is used when no event has arrived after the range yet. Returns "" on success, and
+    otherwise the reason why nothing was changed.
     """
     if reason := find_source_skip_error(state, skip):
         return reason
@@ -83,14 +84,15 @@ def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch)
     ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
-        # Pass the row on without copying it, because a closed file's row never changes again.
+        # The metadata of the binlog file that was just closed never changes again, so pass the
+        # object on without copying.
         changes.file_rows.append(state.files[-1])
         assert ordinal == state.files[-1].ordinal + 1
     else:
         state.first_file = ordinal
-    # Give the first file after an accepted GTID gap a prefixed name. A ROTATE event before the gap
-    # may have announced the source's name for this file, and a replica at that position must not
-    # continue across the gap.
+    # After an operator has accepted a gap in the GTIDs, serve the next binlog file under a prefixed
+    # name such as `e2-binlog.000007`. A ROTATE event before the gap may have announced the
+    # unprefixed name, and a replica at that position must not silently continue across the gap.
     served_name = state.free_name(
         state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
     )
@@ -120,31 +122,33 @@ def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch)
 
 
 def compress_closed_file_gtids(state: RelayContents) -> None:
-    """Compress the GTID sets of the most recently closed binlog file, unless it is the oldest file.
+    """Save memory by compressing the GTID sets of the most recently closed binlog file, unless that
+    file is the oldest stored file.
 
-    This happens when the next file starts, or earlier: see `Relays.do_postponed`.
+    This function runs when the next binlog file starts, or earlier from `Relays.do_postponed`.
     """
     if len(state.files) > 2:
         state.files[-2] = state.packed_sets.pack(state.files[-2])
 
 
 def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
-    """Drop all binlog files before a GTID gap that an operator has accepted, so that serving starts
-    at the first file after the gap.
+    """Drop all binlog files before a GTID gap that an operator has accepted, so that replicas are
+    served only from the first file after the gap.
 
-    This is needed for a source with a different history, whose GTIDs stand for other rows than the
-    same GTIDs in the dropped files. It also applies to log entries from versions that could not
-    stop a replica's stream at a gap.
+    The files must go if the new source has diverged, because the same GTIDs then stand for
+    different rows on the source and in the old files. The files are also dropped for gaps recorded
+    by older kingbus versions, which could not stop a replica's stream at a gap.
     """
-    changes.file_rows.clear()  # The previous file is dropped too, so write no row.
+    # The binlog file that was just closed is dropped too, so do not store its metadata.
+    changes.file_rows.clear()
     drop_oldest_binlog_files(state, changes, len(state.files) - 1)
 
 
 def _record_skipped_range(state: RelayContents, changes: Changes, end: int) -> None:
-    """Record that the source skipped the open file up to the position `end`, and move the visible
-    end there.
+    """Record that the source did not send the current binlog file's events up to position `end`,
+    and let replicas read up to that position.
 
-    The gap stays recorded even if the transaction after it is abandoned.
+    The skipped range stays recorded even if the following transaction never arrives completely.
     """
     row = state.files[-1]
     if row.gaps and row.gaps[-1].end == row.end_position:
@@ -159,8 +163,8 @@ def _record_skipped_range(state: RelayContents, changes: Changes, end: int) -> N
 def _record_transactions(
     state: RelayContents, meta: EventBatch, runs: list[GtidRange], row: BatchRow
 ) -> None:
-    """Add the transactions that end in this batch to the executed GTID set, and track any open
-    transaction.
+    """Add the transactions that end in this batch of binlog events to the executed GTID set, and
+    remember the last transaction if its end has not arrived yet.
     """
     still_open: GtidRange | None = None
     if runs and len(meta.transaction_packets) // 4 > meta.visible_transactions:
@@ -204,7 +208,8 @@ def _new_open_transaction(
         gtid=GtidRun(uuid=uuid, tag=tag, first=first, last=last),
     )
     if meta.visible_packets:
-        # Prepare the row that replaces this batch's row if the transaction is abandoned.
+        # Prepare a version of the batch's metadata without the incomplete transaction. That version
+        # replaces the stored metadata if the rest of the transaction never arrives.
         begun.row.CopyFrom(row)
         clear_sendfile_fields(begun.row)
         begun.row.packets = meta.visible_packets

@@ -1,12 +1,13 @@
-"""Tracks the part of a log that was received by binlog position, before the relay changed to GTIDs.
+"""Tracks which transactions the relay received by binlog file and position, before the relay
+switched to GTID-based replication.
 
-That part may contain transactions without GTIDs, and no GTID set shows whether a replica has them.
-The part ends with a GTID in a file in which every transaction has a GTID (see `mode_change`). A
-replica that has all GTIDs of that part has therefore passed it, and only such a replica is served
-by GTID set.
+That part of the binlog may contain transactions without GTIDs, so no GTID set shows whether a
+replica has them. The part ends with a GTID in a file in which every transaction has a GTID (see
+`mode_change`). A replica that has all GTIDs of the part has therefore read past the part, and only
+such a replica may use GTID auto-positioning.
 
-The set is stored among the source's settings, which also go into the archive. Each session passes
-it on to the next session.
+The part's GTID set is stored among the source's settings, which are also archived. Each connection
+to the source passes the set on to the next connection.
 """
 
 from typing import Final

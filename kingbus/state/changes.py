@@ -1,6 +1,7 @@
-"""What applying a command changes: the rows to write, and the end of what readers may see.
+"""Defines the results of applying one Raft log command: the database rows to write or delete, and
+the binlog position up to which replicas may read.
 
-Plain values; the modules that apply commands fill them in.
+These classes are plain values, which the modules that apply commands fill in.
 """
 
 from collections.abc import Sequence
@@ -33,14 +34,15 @@ class VisibleEnd:
 
 @dataclass(slots=True, kw_only=True)
 class Changes:
-    """The database changes that result from applying one command.
+    """The outcome of applying one Raft log command: whether the command was accepted, and what must
+    be written to or deleted from RocksDB.
 
-    Rows are never modified later, so the caller may keep them. A binlog file gets its row when it
-    closes; until then only the checkpoints describe it.
+    The rows are never modified later, so the caller may keep them. A binlog file gets its own row
+    when the file closes; until then only the saved relay state (the checkpoint) describes the file.
 
-    `truncated_batch` is a row that replaces the stored row. `deleted_batches` are the indexes to
-    delete, some of which may never have had a row. `checkpoint` requires a checkpoint in the same
-    write; `checkpoint_due` asks for a checkpoint in that write or soon after.
+    `truncated_batch` replaces the stored row of a batch of events. `deleted_batches` are the Raft
+    log indexes whose rows are deleted; some may never have had a row. `checkpoint` requires saving
+    the relay state in the same write, and `checkpoint_due` in that write or soon after.
     """
 
     index: int
@@ -59,6 +61,9 @@ class Changes:
     None.
     """
     start: tuple[int, StateRecord] | None = None
-    """The ordinal of the binlog file that the command began, with the relay state to store for that
-    file's start, or None if no file began. See `RelayState.at_start`.
+    """If the command began a new binlog file, this is the file's sequence number and the relay
+    state just before the file. Otherwise it is None.
+
+    That state is stored so that a new node can start from the file once older files are purged; see
+    `RelayState.at_start`.
     """

@@ -1,8 +1,10 @@
-"""Records which server is the source, why it was chosen, and which servers it has replaced.
+"""Records which database server is the replication source, why that server was chosen, and which
+former sources it has replaced.
 
-This record, the choice, is an entry of the log, so every leader pulls from the same server, and a
-session with any other server is ignored. `source/choice/decision.py` decides when the choice
-changes. The list of addresses in the source's configuration only says where candidates are found.
+The record (`SourceChoice`) is stored in the Raft log, so every kingbus leader replicates from the
+same server, and a connection to any other server is ignored. `source/choice/decision.py` decides
+when the source changes. The addresses in the source's configuration only say where possible sources
+are found.
 """
 
 import re
@@ -21,7 +23,9 @@ from kingbus.pb.command_pb2 import (
 from kingbus.state.promotion import PROMOTION_DONE, PROMOTION_SWITCHED, update_for_new_source
 
 REASON_NAMED_BY_OPERATOR: Final = "named"
-"""The server became the source because an operator stored it as the first address."""
+"""The reason recorded when a server became the replication source because an operator put its
+address first in the list of source addresses.
+"""
 REASON_FAILOVER: Final = "failover"
 """The server became the source because an operator failed over to it."""
 REASON_PROMOTED: Final = "promoted"
@@ -31,11 +35,14 @@ read-only.
 REASON_ADDRESS_MOVED: Final = "moved"
 """The server became the source because the source's address now leads to it."""
 REASON_EQUIVALENT_PEER: Final = "peer"
-"""The server replaced an equivalent source: a member of the same group, or another replica."""
+"""The reason recorded when the relay switched to an interchangeable source: another member of the
+same replication group, or another replica.
+"""
 
 ABANDONED_TRANSACTIONS_MAX: Final = 12
-"""The maximum number of remembered transactions that a source has lost and whose GTIDs it has used
-again. Checking each may cost a dump from a candidate.
+"""The maximum number of records of transactions that a source has lost and whose GTIDs the source
+then used for other transactions. The limit is low because checking a possible new source against
+each record may need a binlog dump from that server.
 """
 RESTORED_SERVERS_MAX: Final = 32
 FORMER_SOURCES_MAX: Final = 32
@@ -81,11 +88,15 @@ def count_gtids_of_other_servers(source_uuid: str, gtids: GtidSet) -> int:
 
 
 def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
-    """Return the evidence that the source is meant to accept writes: "promoted", "wrote", "" for
-    none, or "standby" for a replica.
+    """Classify why the replication source can be taken for a primary that is meant to accept
+    writes.
 
-    A primary that somebody has turned into a replica applies another server's transactions. The
-    origin of the relay's last transaction therefore distinguishes it from a primary with a leftover
+    Returns "promoted" if kingbus promoted the server, "wrote" if the last relayed transaction (if
+    any) originated on this or a former source, "standby" if the source is known to be a replica,
+    and "" if there is no evidence.
+
+    A primary that somebody has turned into a replica applies another server's transactions, so the
+    origin of the last transaction distinguishes such a server from a primary with a leftover
     replication channel. See `GuardViewData`.
     """
     if choice.is_replica:
@@ -131,10 +142,11 @@ def copy_with_next_number(choice: SourceChoice) -> SourceChoice:
 def replaced(
     choice: SourceChoice, executed: GtidSet, *, address: str, server_uuid: str, reason: str
 ) -> SourceChoice:
-    """Build the next source record, in which another server is the source.
+    """Build the next revision of the cluster's record of its replication source, with the server at
+    `address` as the new source.
 
-    The current source is listed as a former source, unless `reason` is `REASON_EQUIVALENT_PEER`.
-    `executed` is the relay's GTID set.
+    The current source is added to the list of former sources, unless the two servers are
+    interchangeable (`REASON_EQUIVALENT_PEER`). `executed` is the relay's executed GTID set.
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
     promotion = (
@@ -159,8 +171,8 @@ def replaced(
     found.retired.extend(retired[:FORMER_SOURCES_MAX])
     if promotion is not None:
         found.promotion.CopyFrom(promotion)
-    # Commits stay protected only after a promotion, because a promoted server is made writable only
-    # once semi-sync is on.
+    # Keep the flag that says that semi-sync protects all commits only if the new source was
+    # promoted by kingbus, which makes a server writable only after turning semi-sync on.
     found.is_safe = choice.is_safe and is_promoted
     found.is_new = True
     return found
@@ -186,7 +198,8 @@ def choice_for_config(
     if not new or new == old or new[0] == choice.address:
         return choice
     if not choice.address:
-        # No source is recorded yet, only filtered replicas and approved addresses.
+        # No replication source is recorded yet, so take the source from the configuration and keep
+        # the record's other data (filtered replicas and approved addresses).
         first = copy_with_next_number(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
@@ -198,7 +211,9 @@ def choice_for_config(
 
 
 def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
-    """Return the GTIDs that a point-in-time recovery of this server has left out."""
+    """Return the GTIDs of the transactions that were deliberately skipped when the server
+    `server_uuid` was restored by a point-in-time recovery.
+    """
     found = (each.left_out for each in choice.restored if each.server_uuid == server_uuid.lower())
     return decode_optional_gtid_set(next(found, b""))
 
@@ -206,10 +221,11 @@ def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
 def record_restored_server(
     choice: SourceChoice, server_uuid: str, left_out: GtidSet
 ) -> SourceChoice:
-    """Return a copy of the source record that notes the GTIDs which this server's point-in-time
-    recovery has skipped.
+    """Record which transactions were skipped when the server `server_uuid` was restored by a
+    point-in-time recovery.
 
-    `left_out` replaces any GTIDs noted for the server before.
+    Returns the next revision of `choice`, in which `left_out` replaces any GTIDs recorded for that
+    server before.
     """
     found, uuid = copy_with_next_number(choice), server_uuid.lower()
     own = [RestoredServer(server_uuid=uuid, left_out=left_out.encode())] if left_out else []
@@ -231,7 +247,7 @@ def decode_optional_gtid_set(gtids: bytes) -> GtidSet:
 
 
 def encoded(gtids: GtidSet) -> bytes:
-    """Encode a GTID set for the log. An empty set becomes empty bytes."""
+    """Encode a GTID set for a protobuf field. An empty set becomes empty bytes."""
     return gtids.encode() if gtids else b""
 
 
@@ -241,10 +257,12 @@ def find_source_choice_error(present: SourceChoice | None, choice: SourceChoice)
     """
     number = 1 if present is None else present.number + 1
     if choice.number != number:
-        # Reject the proposal, because it was based on an outdated record of the source.
+        # Reject the proposed record of the replication source, because its author started from an
+        # outdated revision of that record.
         return f"choice {choice.number} is not the next one, {number}"
-    # Allow a record without a source address only while no source has been recorded. A restored log
-    # records filtered replicas that early, and any log may record approved addresses.
+    # A record without a source address is valid only before the first source is chosen. Such a
+    # record exists to hold approved addresses or, after a restore from an archive, the list of
+    # replicas with table filters.
     has_notes = bool(choice.filtered) or choice.HasField("approved")
     is_early = has_notes if present is None else not present.address
     if not (choice.address or is_early) or len(choice.retired) > FORMER_SOURCES_MAX:

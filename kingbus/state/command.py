@@ -1,10 +1,11 @@
-"""The data of a normal log entry: a command and, for event batches, the raw packets after it.
+"""Encodes and decodes the data of a Raft log entry: a protobuf command, followed by raw MySQL
+packets if the command carries binlog events.
 
-    length of the Command (u32, little-endian) | Command | raw MySQL packets
+The layout is `length of the Command (u32, little-endian) | Command | raw MySQL packets`.
 
-The packets stay outside protobuf so that they are never copied through it: `decode` returns them as
-a view of the entry. The empty entry of a new leader is not a command, and callers filter it out.
-This module must not depend on Raft, storage, or what a command does.
+The packets stay outside protobuf so that protobuf never copies them: `decode` returns the packets
+as a view of the entry. The empty entry that a new Raft leader appends is not a command, and callers
+must filter it out. This module must not depend on Raft, storage, or what a command does.
 """
 
 from collections.abc import Iterable
@@ -27,29 +28,32 @@ from kingbus.state.authentication import AUTHENTICATION_VERSION
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
 COMMAND_VERSION: Final = 16
-"""The highest command version that this program understands. Version 2 added users of all
-listeners, accepted gaps, sources by position, MariaDB sources, compressed connections and the
-source's settings in a session. Version 3 added named channels. `version_needed` lists the additions
-of versions 4 to 16.
+"""The highest format version of Raft log commands that this program can apply.
+
+Version 2 added users that are valid on all listeners, accepted GTID gaps, replication by binlog
+position, MariaDB sources, compressed connections and the source's server variables. Version 3 added
+named replication channels. `version_needed` lists the additions of versions 4 to 16.
 """
 TABLE_WILDCARDS_VERSION: Final = 16
-"""The first command version whose table patterns support exclusions, and wildcards other than
-`DB.*`.
+"""The lowest format version of Raft log commands in which a user's table filter may exclude tables,
+or use wildcards other than `DB.*`.
 """
 CANDIDATE_PRIORITY_VERSION: Final = 16
 """The first command version that stores the addresses approved for automatic failover, the
 priorities of failover candidates, and whether a source still waits to be made writable.
 """
 SUSPECT_SERVERS_VERSION: Final = 16
-"""The first command version that records why a database server's rows may differ from the
-source's.
+"""The lowest format version of Raft log commands that can record why a database server's rows may
+differ from the source's rows.
 """
 FILE_NAME_RANGES_VERSION: Final = 16
-"""The first command version that stores the names of all past binlog files as runs of consecutive
-numbers.
+"""The lowest format version of Raft log commands that lets nodes store past binlog file names as
+ranges, such as binlog.000001 to binlog.000900, instead of name by name.
 """
 INSTANCES_VERSION: Final = 15
-"""The first command version that records the database servers and maintenance periods."""
+"""The lowest format version of Raft log commands that can store the list of database servers with
+their roles, and maintenance periods.
+"""
 SEGMENT_COPY_VERSION: Final = 15
 """The first version in which a node can read Raft log segments that were copied from another node.
 No command requires this version.
@@ -97,20 +101,24 @@ USER_TABLE_FILTER_VERSION: Final = 11
 source.
 """
 LENGTH_PREFIX_BYTES: Final = 4
-# The metadata of a 16 MiB batch of the smallest events (about 30 bytes each) is a little over 2 MiB
-# of packet offsets, and a GTID run takes at most about 80 bytes. A command above this limit must be
-# damage.
+# A Raft log command above this size must be corrupt. The largest real command describes 16 MiB of
+# the smallest binlog events (about 30 bytes each), which takes a little over 2 MiB of packet
+# offsets, and at most about 80 bytes for each GTID range.
 COMMAND_BYTES_MAX: Final = 16 << 20
 
 
 class MalformedCommandError(KingbusError):
-    """An entry's data is not a command, so this member's log cannot be trusted."""
+    """Raised when a Raft log entry cannot be decoded as a command, which means that this node's log
+    cannot be trusted.
+    """
 
     hint = "Run `kingbus storage verify` on this member; replace it if records are damaged."
 
 
 class UnknownCommandVersionError(KingbusError):
-    """The log holds a command of a later version than this program knows."""
+    """Raised when the Raft log contains a command that was written by a newer kingbus version,
+    which this program cannot apply.
+    """
 
     hint = "Upgrade this member to the version that the other members run."
 
@@ -174,8 +182,9 @@ def _min_version_for_kind(command: Command) -> int:
         case "server_certificate" | "history_differs" | "source_settings":
             return 4
         case "server_config":
-            # Version 1 can store these users, unless they have features of version 5 or later, such
-            # as a recovery's end.
+            # A listener's configuration can store its users in format version 1, unless a user has
+            # a feature of version 5 or later, such as the stop position of a point-in-time
+            # recovery.
             needed = max(map(min_version_for_user, command.server_config.users), default=1)
             return needed if needed >= 5 else 1
         case "channel":
@@ -244,9 +253,11 @@ def min_version_for_source_choice(choice: SourceChoice) -> int:
 
 
 def min_version_for_user(user: User) -> int:
-    """Return the lowest command version that understands a user.
+    """Return the lowest format version of Raft log commands that can store all settings of this
+    user account.
 
-    An older version would ignore the user's restrictions, and so grant more rights.
+    A node of an older version would ignore the account's restrictions, and so grant too many
+    rights.
     """
     if has_wildcards_or_exclusions(user.tables):
         return TABLE_WILDCARDS_VERSION
@@ -272,8 +283,11 @@ def downgrade_session(session: ReceiverSession) -> None:
 
 
 def encode(command: Command, packets: BytesLike = b"") -> bytes:
-    """Encode a command and its packets as the data of a log entry. Sets the command's version if it
-    has none.
+    """Encode a protobuf command and any MySQL packets that belong to the command as the data of a
+    Raft log entry.
+
+    If `command.version` is unset, it is set to the lowest format version that can store the
+    command.
     """
     assert command.WhichOneof("kind") is not None, "the command has no kind"
     if not command.version:
@@ -316,10 +330,11 @@ def get_command_channel(command: Command) -> int:
 
 
 def split(data: BytesLike) -> tuple[memoryview, int]:
-    """Split an entry's data into the encoded Command and the offset of the packets, without parsing
-    or copying.
+    """Return the encoded protobuf command in a Raft log entry's data, and the offset of the MySQL
+    packets that follow the command.
 
-    Raises MalformedCommandError if the data is shorter than its length prefix says.
+    Nothing is parsed or copied. Raises MalformedCommandError if the data is shorter than its length
+    prefix says.
     """
     view = memoryview(data)
     if len(view) < LENGTH_PREFIX_BYTES:
@@ -337,7 +352,8 @@ def head_bytes(data: bytes) -> int:
     """Return the offset at which the MySQL packets begin in a Raft log entry's data, without
     validating the data.
 
-    The compaction of segments uses this offset to store the packets apart from their metadata.
+    When a log segment file is compacted, this offset is used to store the packets apart from the
+    protobuf metadata before them.
     """
     return LENGTH_PREFIX_BYTES + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
 

@@ -57,7 +57,7 @@ def apply_user_changes(state: RelayContents, changes: UserChanges) -> None:
         if state.is_removed(user.channel):
             _drop_user(
                 state, users, get_user_account_key(user)
-            )  # Users of a removed channel are dropped too.
+            )  # Drop a user whose replication channel has been removed.
             continue
         _record_previous_value(state, user, users.get(get_user_account_key(user)))
         users[get_user_account_key(user)] = copy_protobuf_message(user)
@@ -97,11 +97,11 @@ def apply_channel_creation(state: RelayContents, added: Channel) -> str:
 
 
 def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel) -> str:
-    """Remove a channel and the users that are bound to it. Returns why the command is ignored, or
-    "".
+    """Remove a replication channel and the users that are bound to the channel. Returns "" on
+    success, and otherwise the reason why nothing was changed.
 
-    A node whose log begins later may not know the channel, but must reach the same state. So
-    nothing here depends on whether the channel exists.
+    A node that joined later may never have known the channel, but must reach the same state. So
+    nothing here depends on whether this node knows the channel.
     """
     last = state.highest_channel_number
     if not 0 < gone.number <= last:
@@ -115,9 +115,9 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         name: number for name, number in state.channels.items() if number != gone.number
     }
     if state.mark is not None:
-        # Also remove the channel from the state that was saved for a later partial purge of the
-        # open binlog file. A node that joins meanwhile gets a snapshot without the channel, and all
-        # nodes must save the same state.
+        # `state.mark` is a copy of the relay state, saved for a later partial purge of the current
+        # binlog file. Remove the replication channel from that copy too, because a node that joins
+        # meanwhile gets a snapshot without the channel, and all nodes must have the same state.
         state.mark = copy_protobuf_message(state.mark)
         drop_removed_channels(state.mark, state)
     users = dict(state.users)
@@ -138,8 +138,8 @@ def apply_cluster_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
 def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
     stored = state.cluster_key
     if stored is not None and stored.key_id != key.key_id:
-        # Allow only one key rotation at a time, because a member that is down has only the former
-        # key.
+        # Accept a new cluster key only after the previous key rotation has finished, because a node
+        # that is down still has only the former key.
         is_next = key.former_id == stored.key_id and not stored.former_id
         if not is_next:
             return "the cluster already has another key"

@@ -1,6 +1,7 @@
-"""The fields of the relay state, queries on them, and the invariants.
+"""Defines the fields of the relay's replicated state (binlog files, GTID sets, source, users), with
+queries on these fields and their invariants.
 
-Nothing is decided here: `relay_state.py` says which module applies which command.
+No Raft log command is applied here. `relay_state.py` lists which module applies which command.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -53,15 +54,18 @@ Beyond that it lists runs of consecutive names, as soon as every member understa
 
 
 class RelayContents:
-    """The fields of the relay state. `index` is the last log entry that was applied."""
+    """The replicated state of one replication channel: its binlog files, GTID sets, source and
+    configuration. `index` is the last Raft log entry that was applied.
+    """
 
     def __init__(self, *, channel: int = 0) -> None:
         self.channel = channel
         self.index = 0
         self.executed = GtidSet()
         self.fallen = ""
-        """The last GTIDs of those MariaDB domains whose sequence numbers have gone backwards, so
-        that `executed` cannot show their position; see `mariadb_order`.
+        """The last GTID of each MariaDB replication domain whose sequence numbers have gone
+        backwards. The highest number in `executed` is not the current position of such a domain;
+        see `mariadb_order`.
         """
         self.purged = GtidSet()
         self.files: list[FileRow] = []
@@ -75,17 +79,22 @@ class RelayContents:
         self.source: ReceiverSession | None = None
         self.source_config: SourceConfig | None = None
         self.choice: SourceChoice | None = None
-        """The record of which server is the source. Each change replaces it with a new object."""
+        """The cluster's record of which database server is the replication source. The object is
+        never modified: each change installs a new object.
+        """
         self.restored_given_up = GtidSet()
-        """The GTIDs that an operator had accepted as lost on the source before this log was
-        restored from an archive. They are kept here, because an archive lacks the source record
-        that normally holds them.
+        """The GTIDs of transactions that the source had lost, with an operator's acceptance, before
+        this cluster was restored from a binlog archive.
+
+        Such GTIDs are normally part of `choice`, but an archive does not contain that record.
         """
         self.source_uuids: list[str] = []
         self.servers: dict[int, ServerConfig] = {}
         self.members: dict[int, MemberAttributes] = {}
         self.users: Mapping[str, User] = {}
-        """The users by account key. Each change replaces the mapping with a new object."""
+        """The kingbus user accounts, keyed by `get_user_account_key`. The mapping is never
+        modified: each change installs a new mapping.
+        """
         self.drawn_identity = 0
         """The random number from which the cluster's server ids and UUIDs are derived, or 0 to use
         the cluster id. Only the default replication channel's state has this number.
@@ -102,8 +111,9 @@ class RelayContents:
         channel's state has them, and each change replaces the mapping with a new object.
         """
         self.audit: Sequence[AuditLine] = ()
-        """The newest audit lines, only in channel 0. They are not part of the state's hash, because
-        a node whose log begins later may have fewer lines for a while.
+        """The newest lines of the audit log. Only the default replication channel's state has these
+        lines. They are left out of the hash with which nodes compare their states, because a node
+        that joined later may have fewer lines for a while.
         """
         self.journal: Sequence[JournalLine] = ()
         """The newest lines of the cluster's event journal. Only the default replication channel's
@@ -114,23 +124,23 @@ class RelayContents:
         channel's state has this mapping, and each change replaces it with a new object.
         """
         self.removed_channels: RemovedChannels | None = None
-        """The record of removed channels, or None if no channel was ever removed. Only channel 0
-        has it.
+        """The names of removed replication channels and the highest channel number ever used, or
+        None if no channel was ever removed. Only the default channel's state has this record.
         """
         self.last_transaction: LastTransaction | None = None
         self.last_event_time = 0
         self.accepted_gap = GtidSet()
-        """The missing GTIDs that an operator has accepted as a gap, so that they count as executed
-        but are not stored. The next binlog file begins after the gap, and is treated like the first
-        file of a new source.
+        """The GTIDs of transactions that the relay never received, and whose loss an operator has
+        accepted. These GTIDs count as executed. The next binlog file begins after the gap, and is
+        treated like the first file of a new source.
         """
         self.gap_keeps_files = False
         """Whether the binlog files from before a GTID gap are kept after an operator has accepted
         the gap; see `gaps.py`.
         """
         self.differing = DifferingSources()
-        """The sources whose history differs from the stored log. The receiver does not pull from
-        them.
+        """The source servers whose transactions conflict with those that the relay has stored. The
+        relay does not replicate from these servers until an operator resolves the conflict.
         """
         self.last_gtid_run: GtidRun | None = None
         self.open_transaction: OpenTransaction | None = None
@@ -148,8 +158,6 @@ class RelayContents:
         self.ordinals: dict[str, int] = {}
         self._rising_names = MonotonicFileNames(self.names_used)
 
-    # -- questions --------------------------------------------------------------------------
-
     @property
     def is_empty(self) -> bool:
         """Whether the relay has never had a binlog file. It may still have an initial GTID set."""
@@ -157,24 +165,28 @@ class RelayContents:
 
     @property
     def has_identity(self) -> bool:
-        """Whether the cluster's server ids and UUIDs are final. Only meaningful for channel 0.
+        """Whether the server ids and UUIDs that kingbus presents to MySQL servers can no longer
+        change. Use this only on the default replication channel's state.
 
-        Without a random identity, they are final once there is a cluster key, which every stored
-        source needs, or a binlog file, as in a restored log.
+        The ids are final once the cluster has drawn its random identity. Without a random identity
+        they are final once there is a cluster key, which every stored source needs, or a binlog
+        file, as after a restore.
         """
         return bool(self.drawn_identity) or self.cluster_key is not None or not self.is_empty
 
     @property
     def flavor(self) -> str:
-        """`mysql` or `mariadb`, from the first source of the log; "" until there is a file."""
+        """The server flavor that wrote the relayed binlog, `mysql` or `mariadb`, or "" until the
+        first binlog file has arrived.
+        """
         if self.is_empty:
             return ""
         return (self.source.flavor if self.source is not None else "") or MYSQL
 
     @property
     def given_up(self) -> GtidSet:
-        """The GTIDs that the relay stores but the source lacks, and whose loss on the source an
-        operator has accepted.
+        """The GTIDs of transactions that the relay stores but that the source does not have, where
+        an operator has accepted that the source lost them.
         """
         given_up = (
             GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.given_up)
@@ -201,7 +213,9 @@ class RelayContents:
 
     @property
     def mariadb_position(self) -> Position:
-        """The last visible GTID of each MariaDB domain, in the order of the log."""
+        """The relay's MariaDB GTID position: for each replication domain, the GTID of the last
+        complete transaction in binlog order.
+        """
         return mariadb_position_at_end(self.executed, self.fallen)
 
     @property
@@ -222,12 +236,16 @@ class RelayContents:
 
     @property
     def highest_channel_number(self) -> int:
-        """The highest channel number ever used."""
+        """The highest number that was ever assigned to a replication channel, including removed
+        channels.
+        """
         removed = self.removed_channels
         return len(self.channels) if removed is None else removed.last_number
 
     def is_removed(self, channel: int) -> bool:
-        """Return whether this number belonged to a channel that was removed."""
+        """Return whether the replication channel with this number once existed and has been
+        removed.
+        """
         return 0 < channel <= self.highest_channel_number and channel not in self.channels.values()
 
     @property
@@ -250,14 +268,17 @@ class RelayContents:
 
     @property
     def cut_mark_log_index(self) -> int:
-        """The last Raft log entry that a partial purge of the open binlog file at the saved
-        position (`mark`) would drop, or 0 if no position is saved.
+        """The last Raft log entry that a prepared partial purge would drop, or 0 if no such purge
+        is prepared. A partial purge removes the beginning of the binlog file that is still being
+        received.
         """
         return 0 if self.mark is None else self.mark.index
 
     @property
     def last_gtid(self) -> str:
-        """The GTID of the last visible transaction, or "" if there is none or it is anonymous."""
+        """The GTID of the last completely received transaction, or "" if there is no such
+        transaction or the transaction is anonymous.
+        """
         run = self.last_gtid_run
         return "" if run is None else format_gtid(run.uuid, run.tag, run.last)
 
@@ -276,8 +297,8 @@ class RelayContents:
         return self.packed_sets.previous_gtids(self._current_row(row))
 
     def get_row_with_gtid_sets(self, row: FileRow) -> FileRow:
-        """Return a file's row with its GTID sets decompressed. They may be empty as for
-        `previous_gtids`.
+        """Return a binlog file's metadata including its GTID sets, which may have been compressed
+        to save memory. The sets may be empty if the file has been purged since `row` was looked up.
         """
         return self.packed_sets.whole(self._current_row(row))
 
@@ -343,10 +364,11 @@ class RelayContents:
         return self.files[low - 1] if low else None
 
     def lowest_version(self, members: Iterable[int]) -> int:
-        """Return the highest command version that all of these members have announced support for.
+        """Return the highest format version of Raft log commands that all of these cluster members
+        say they support.
 
-        A member without an announcement has only just started, and is ignored. If that member is
-        too old, it stops with an error at the first unknown command.
+        A member that has not announced its version has only just started, and is ignored. If that
+        member is too old, it stops with an error at the first command that it does not know.
         """
         versions = [self.members[each].command_version for each in members if each in self.members]
         return min((each for each in versions if each), default=COMMAND_VERSION)
@@ -380,8 +402,9 @@ class RelayContents:
             gtid_mode=gtid_mode,
             may_repeat=not by_position,
             mariadb_position=self.mariadb_resume_position,
-            # A stored `SourceChoice` requires the same version, so it proves that any older node
-            # has been removed from the cluster.
+            # Allow MariaDB sequence numbers to go backwards only if all nodes support that. A
+            # stored `SourceChoice` needs the same format version, so its presence proves that no
+            # older node is left in the cluster.
             may_fall=self.choice is not None
             or self.lowest_version(self.members) >= OUT_OF_ORDER_GTIDS_VERSION,
             held_files=EpochFiles(self.names_used, self.epoch, created),
@@ -389,8 +412,8 @@ class RelayContents:
 
     @property
     def should_compact_file_names(self) -> bool:
-        """Whether the saved state still lists every past binlog file by name, although there are so
-        many that ranges should be used.
+        """Whether the relay has had so many binlog files that its saved state should switch from
+        listing each file name to listing ranges of consecutive names.
         """
         return not self.packs_names and self.names_used.count > LISTED_FILE_NAMES_MAX
 
@@ -399,8 +422,6 @@ class RelayContents:
         names = len(self.names_used.runs) if self.packs_names else self.names_used.count
         listed = names + len(self.users) + self.executed.interval_count
         return self.index % (1 + listed // CHECKPOINT_ITEMS_THRESHOLD) == 0
-
-    # -- invariants ------------------------------------------------------------------------
 
     def skip(self, index: int) -> None:
         """Advance the applied index past an entry without a command, such as a membership
@@ -414,7 +435,10 @@ class RelayContents:
             self.ordinals.pop(row.served_name, None)
 
     def check(self) -> None:
-        """Assert the invariants that hold between any two commands."""
+        """Assert that the binlog files, the position up to which replicas may read, and any
+        incomplete transaction agree with each other. These invariants hold between any two Raft log
+        commands.
+        """
         assert self.visible.index <= self.index
         assert bool(self.files) == bool(self.visible.index)
         if self.files:

@@ -1,8 +1,8 @@
-"""Records the sources whose history differs from the transactions stored from them, until an
-operator decides.
+"""Records the source servers that have diverged, meaning that their transactions conflict with
+those that the relay has stored.
 
-The record is part of the relay state, so all nodes agree on it. `source.choice` finds the
-differences.
+A record stays until an operator resolves the conflict. The records are part of the replicated relay
+state, so all nodes agree on them. `source.choice` detects the conflicts.
 """
 
 from collections.abc import Iterable
@@ -19,8 +19,8 @@ REASON_CHARS_MAX: Final = 1000
 
 
 class DifferingSources:
-    """The recorded differences in history, by the source's server UUID. Records are never
-    modified.
+    """The source servers whose transactions conflict with those that the relay has stored, with one
+    immutable record for each server UUID.
     """
 
     def __init__(self, records: Iterable[HistoryDiffers] = ()) -> None:
@@ -39,14 +39,20 @@ class DifferingSources:
         return [self._records[uuid] for uuid in sorted(self._records)]
 
     def take(self, record: HistoryDiffers) -> str:
-        """Record a difference or its resolution. Returns why the command is ignored, or ""."""
+        """Record that a source's transactions conflict with those stored in the relay, or remove
+        that record if `record.settled` is set.
+
+        Returns "" on success, and otherwise the reason why nothing was changed.
+        """
         uuid = record.source_uuid
         if not uuid or uuid != uuid.lower():
             return "a source without a server uuid"
         if record.settled:
             return "" if self._records.pop(uuid, None) is not None else "no difference is known"
         if uuid in self._records:
-            return "already known"  # Keep the first report, which names the lost GTIDs.
+            # Keep the first report of this source's divergence, because that report names the lost
+            # GTIDs.
+            return "already known"
         if len(self._records) >= DIVERGED_SOURCES_MAX:
             return f"{DIVERGED_SOURCES_MAX} sources already differ"
         if len(record.reason) > REASON_CHARS_MAX:

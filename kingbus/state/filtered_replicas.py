@@ -1,7 +1,9 @@
-"""Records the servers that have replicated only some tables.
+"""Records the replicas that have received only some tables from the relay, because their kingbus
+user has a table filter.
 
-Such a server's GTID set is complete, so nothing on the server shows that it lacks data. The record
-is part of the source choice, and stays until an operator removes it.
+Such a replica's GTID set is complete, so nothing on the replica shows that it lacks data and must
+not become the source. The record is stored in `SourceChoice`, and stays until an operator removes
+it.
 """
 
 from collections.abc import Sequence
@@ -27,10 +29,11 @@ def get_table_filter_user(choice: SourceChoice | None, key: str) -> str:
 def record_filtered_replica(
     choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
 ) -> SourceChoice:
-    """Return a copy of the source record that notes that the server `key` has replicated only some
-    tables, as `user`.
+    """Record that the replica with the identity `key` has received only some tables, because it
+    logged in as `user`, who has a table filter.
 
-    If `user` is empty, that note is removed instead.
+    Returns the next revision of `choice`. If `user` is empty, the replica's record is removed
+    instead.
     """
     found = copy_with_next_number(choice)
     del found.filtered[:]

@@ -1,9 +1,10 @@
-"""Queries about accepted gaps: transactions between two binlog files that count as executed and
-purged.
+"""Answers questions about GTID gaps: transactions between two binlog files that the relay never
+received, and whose loss an operator has accepted.
 
-The file after a gap has the gap's GTIDs in `missing_before`, and also in its `previous_gtids`.
-Until that file begins, they are the state's `accepted_gap`. So `purged` consists of the GTIDs
-before the first file and the gaps after it.
+These transactions count as both executed and purged. The file after a gap lists the gap's GTIDs in
+`missing_before`, and also in its `previous_gtids`. Until that file begins, the GTIDs are in the
+relay state's `accepted_gap`. So the purged set consists of the GTIDs before the oldest stored file
+and of all later gaps.
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,9 @@ from kingbus.state.contents import RelayContents
 
 
 class Files(Protocol):
-    """The part of the relay state that `purged_before_first_file` needs."""
+    """An object that provides the stored binlog files and the purged GTID set, such as the relay
+    state. `purged_before_first_file` takes such an object.
+    """
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -32,8 +35,8 @@ def missing_before(row: FileRow) -> GtidSet:
 
 
 def purged_before_first_file(state: Files) -> GtidSet:
-    """Return the purged GTIDs that precede the first stored file, leaving out those of later
-    gaps.
+    """Return the purged GTIDs that precede the oldest stored binlog file. The whole purged set also
+    contains transactions that are missing between later files, which are excluded here.
     """
     files = state.files
     if not files or not state.purged:

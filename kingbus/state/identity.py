@@ -14,8 +14,8 @@ def derive_server_identity(server_uuid: str, server_id: int) -> str:
 
 
 def derive_galera_identity(server_id: int, place: str) -> str:
-    """Return an identity for a Galera node, made from `place` because all nodes share one server
-    id.
+    """Return a unique identity for one node of a Galera cluster. All Galera nodes share one server
+    id, so a hash of `place`, a text that differs between the nodes, is appended.
     """
     return (
         f"{derive_server_identity('', server_id)}{GALERA_IDENTITY_INFIX}"

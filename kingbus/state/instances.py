@@ -1,8 +1,10 @@
-"""Records the database servers (instances) and the role that each is meant to have.
+"""Keeps the cluster's list of database servers (instances), and the role that each server is meant
+to have.
 
-The record is part of the source choice, so the source and the roles change in one log entry. That a
-server is suspect, or was once replaced, is stored under the server's identity, because this must
-outlive its address and its removal from the list.
+The list is stored in `SourceChoice`, the record of which server is the source, so the source and
+the roles change in one Raft log entry. The facts that a server's rows may be wrong, or that the
+server is a former source, are stored by server UUID instead, because they must outlive the server's
+address and its removal from the list.
 """
 
 from collections.abc import Mapping
@@ -72,8 +74,9 @@ class Instance:
 def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Instance]:
     """List all database servers that the cluster has on record, in the order of preference.
 
-    Older versions stored no such list. So the source, the configured addresses and the lost sources
-    are added here, and each is stored when it is first edited.
+    Older kingbus versions stored no such list. So the current source, the configured source
+    addresses and the sources lost in a failover are added to the result, and each of them is stored
+    when it is first edited.
     """
     found = {each.address: _instance_from_entry(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
@@ -97,12 +100,15 @@ def _instance_from_entry(stored: InstanceEntry) -> Instance:
 
 
 def _apply_source_role(entry: Instance, choice: SourceChoice) -> Instance:
-    """Give the role of the source to the chosen server, and take it from any other."""
+    """Return a database server's entry with the role `source` if the server is the current
+    replication source. A server that had that role and is no longer the source becomes a former
+    source or a replica.
+    """
     if entry.address == choice.address:
         known = _with_identity(entry, choice.server_uuid or entry.identity)
         return replace(known, role=ROLE_SOURCE, held="")
     if entry.identity and entry.identity == choice.server_uuid and entry.role != ROLE_SEEDING:
-        # This entry is the source too, because it is another address of the same server.
+        # This entry has the source's server UUID, so it is the source under another address.
         return replace(entry, role=ROLE_SOURCE)
     if entry.role == ROLE_SOURCE:
         is_replaced = any(old.server_uuid == entry.identity for old in choice.retired)
@@ -165,8 +171,8 @@ def in_maintenance(choice: SourceChoice, now: float) -> bool:
     return now < choice.maintenance_until
 
 
-# The following functions each modify a copy of the `SourceChoice` record, which the caller then
-# proposes to the cluster.
+# The following functions edit the list of database servers in place. The caller passes a copy of
+# the `SourceChoice` record, and then proposes that copy through Raft.
 
 
 def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
@@ -230,8 +236,8 @@ def remove(choice: SourceChoice, address: str) -> None:
 
 
 def note_rejoined(choice: SourceChoice, identity: str) -> None:
-    """Record that a former source is now a replica. No entry is added, so members of any version
-    accept this.
+    """Record that a former source has been attached as a replica. Only existing entries of the
+    server list are changed, so nodes of older versions can store the result too.
     """
     _clear_awaits_rejoin(choice, identity)
     for each in choice.instances:
@@ -240,10 +246,11 @@ def note_rejoined(choice: SourceChoice, identity: str) -> None:
 
 
 def record_source_writable(choice: SourceChoice) -> None:
-    """Record that the source accepts writes, so that a later `read_only` is taken as an operator's
-    decision.
+    """Record that the source has been made writable, so that automatic failover treats a later
+    `read_only` as an operator's decision.
 
-    Nothing is recorded during a promotion, because the promotion may still fence the source.
+    Nothing is recorded during a promotion, because the promotion may still make the source
+    read-only.
     """
     if get_unfinished_promotion(choice) is None:
         for each in choice.instances:
@@ -263,6 +270,7 @@ def _store(choice: SourceChoice, entry: Instance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
     wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED_FIELD_NAMES})
     if entry.priority == PRIORITY_DEFAULT:
-        # Leave the default priority unset, so that nodes of version 0.4.0 can store the record.
+        # Do not store a failover priority that equals the default, because nodes of version 0.4.0
+        # do not know the field and could not store the server's entry.
         wanted.ClearField("priority")
     (stored or choice.instances.add()).CopyFrom(wanted)

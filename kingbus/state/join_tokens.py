@@ -23,7 +23,9 @@ or has expired.
 
 
 def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
-    """Store, use or revoke a token. Returns why the command is ignored, or ""."""
+    """Store a token that lets a new node join the cluster, or record that such a token was used or
+    revoked. Returns "" on success, and otherwise the reason why nothing was changed.
+    """
     others = dict(state.join_tokens)
     before = others.pop(token.id, None)
     if before is None and (token.revoked or token.used_by):

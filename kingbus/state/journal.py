@@ -15,8 +15,10 @@ JOURNAL_SIZE_LIMITS: Final = LineSizeLimits(
 
 
 def apply_journal(state: "RelayContents", added: JournalLines) -> str:
-    """Append lines to the journal and drop the oldest. Returns why the command is ignored, or
-    "".
+    """Append lines to the cluster's event journal, and drop the oldest lines that exceed the
+    journal's size limits.
+
+    Returns "" on success. If a line is too long, nothing is appended and the reason is returned.
     """
     if has_oversized_line(added.lines, JOURNAL_SIZE_LIMITS):
         return f"a journal line is longer than {JOURNAL_SIZE_LIMITS.line_bytes_max} bytes"

@@ -1,7 +1,8 @@
-"""Keeps only the newest lines of the audit log and of the journal.
+"""Trims the audit log and the cluster's event journal to their newest lines.
 
-Each list is the longest run of newest lines that fits its limits. So a node whose log starts later,
-and which got the earlier lines from a snapshot, ends up with the same lines as the other nodes.
+Each list keeps as many of its newest lines as fit its size limits. A node that joined later, and
+got the earlier lines from a Raft snapshot, therefore ends up with the same lines as the other
+nodes.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,8 +16,8 @@ L = TypeVar("L", AuditLine, JournalLine)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LineSizeLimits:
-    """The size limits of the audit log or the journal. `bytes_max` is for all lines, which every
-    checkpoint contains.
+    """The size limits of the audit log or of the cluster's event journal. `bytes_max` limits the
+    total size of all lines, because every saved copy of the relay state contains all lines.
     """
 
     lines_max: int
@@ -32,8 +33,8 @@ def has_oversized_line(lines: Iterable[L], limits: LineSizeLimits) -> bool:
 def append_within_limits(
     held: Sequence[L], added: Iterable[L], index: int, limits: LineSizeLimits
 ) -> Sequence[L]:
-    """Append the lines of the log entry `index` to `held`, and return the newest lines that fit the
-    limits.
+    """Append the audit or journal lines `added` to the existing lines `held`, and return the newest
+    lines that fit `limits`. Each added line is stamped with the Raft log index `index`.
     """
     lines = list(held)
     for line in added:
@@ -52,5 +53,7 @@ def append_within_limits(
 
 
 def until(lines: Iterable[L], index: int) -> list[L]:
-    """Return the lines that were added by log entries up to and including `index`."""
+    """Return the audit or journal lines that were added by Raft log entries up to and including
+    entry `index`.
+    """
     return [line for line in lines if line.index <= index]

@@ -1,11 +1,11 @@
-"""Keeps the large GTID sets of closed binlog files compressed in memory, and caches the hashes of
-their rows.
+"""Keeps the large GTID sets of closed binlog files compressed in memory, and caches the hash of
+each closed file's metadata.
 
-A set of 100,000 intervals takes 1.6 MB, and a file's row has two sets: the relay's executed set
-when the file began, and the source's own set. Large sets are compressed here and restored byte for
-byte; small sets stay in the row. A row is hashed once, while it is complete, because the row of a
-closed file never changes. This module must not depend on what a set means, or on which files are
-stored.
+A GTID set of 100,000 intervals takes 1.6 MB, and a file's metadata (`FileRow`) has two sets: the
+relay's executed set when the file began, and the source's own Previous_gtids. Large sets are
+compressed here and restored byte for byte; small sets stay in the metadata. The metadata of a
+closed file never changes, so it is hashed once, before the sets are removed. This module must not
+depend on what a set means, or on which files are stored.
 """
 
 from hashlib import sha256
@@ -24,8 +24,8 @@ _ZSTD_LEVEL: Final = 1
 
 
 class CompressedGtidSets:
-    """The compressed GTID sets and row hashes of closed files, by file ordinal. Any thread may read
-    the sets.
+    """Holds the compressed GTID sets of closed binlog files, and a hash of each file's metadata, by
+    the file's sequence number. Any thread may read the sets.
     """
 
     def __init__(self) -> None:
@@ -33,10 +33,11 @@ class CompressedGtidSets:
         self._digests: dict[int, bytes] = {}
 
     def pack(self, row: FileRow) -> FileRow:
-        """Compress and keep a row's GTID sets, and return a copy of the row without them.
+        """Move the large GTID sets out of a binlog file's metadata into compressed storage, and
+        return a copy of the metadata without the sets.
 
-        A row with small sets is returned as it is. `row` is never modified, because it may be in
-        use.
+        Metadata with small sets is returned unchanged. `row` itself is never modified, because
+        other code may still be using it.
         """
         if row.ordinal in self._sets:
             return row
@@ -56,8 +57,8 @@ class CompressedGtidSets:
         return FileRow.FromString(bare.SerializeToString())
 
     def whole(self, row: FileRow) -> FileRow:
-        """Return the row with its GTID sets decompressed, or the same row if they are not
-        compressed.
+        """Return a copy of a binlog file's metadata with its compressed GTID sets put back, or
+        `row` itself if the sets were never removed.
         """
         packed = self._sets.get(row.ordinal)
         if packed is None or row.previous_gtids:
@@ -100,5 +101,7 @@ class CompressedGtidSets:
 
 
 def serialize_file_row(row: FileRow) -> bytes:
-    """Serialize a file's row deterministically, so that every node gets the same bytes."""
+    """Serialize a binlog file's metadata deterministically, so that every node computes the same
+    hash of the metadata.
+    """
     return row.SerializeToString(deterministic=True)

@@ -44,8 +44,11 @@ def get_last_failover_time(choice: SourceChoice) -> int:
 
 
 def cool_down_text(seconds: float) -> str:
-    """Return the text with which a guard reports its cool-down after a failover. Guards of 0.3.0
-    send it too.
+    """Format the message with which the failover guard (`kingbus guard`) reports that it is pausing
+    after a failover.
+
+    Do not change the wording: `parse_cool_down` matches it, and guards of version 0.3.0 send the
+    same text.
     """
     return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
 
@@ -61,18 +64,18 @@ def parse_cool_down(obstacle: str) -> int | None:
 
 
 def is_transition_allowed(state: str, wanted: str) -> bool:
-    """Return whether a promotion may move from `state` to `wanted`. Staying is allowed, for
-    repeated requests.
+    """Return whether the promotion of a new source may go from the phase `state` to the phase
+    `wanted`. Staying in the same phase is allowed, so that a request can be repeated.
     """
     return wanted == state or wanted in _ALLOWED_TRANSITIONS.get(state, ())
 
 
 def update_for_new_source(promotion: Promotion, address: str) -> Promotion:
-    """Return the promotion's record after the server at `address` has become the source, for
-    whatever reason.
+    """Return the updated record of a promotion, after the server at `address` has become the
+    replication source for whatever reason.
 
-    A promotion in progress becomes `switched` if that server is its candidate and it was not being
-    called off, and otherwise `called-off`.
+    An unfinished promotion advances to `switched` if that server is the server being promoted and
+    the promotion was not being cancelled. Any other unfinished promotion ends as `called-off`.
     """
     found = Promotion()
     found.CopyFrom(promotion)

@@ -1,6 +1,7 @@
-"""Purges: drop whole files, or cut off the beginning of the open file.
+"""Applies purge commands, which drop the oldest binlog files or the beginning of the file that is
+still being received.
 
-`apply_purge` returns why the command is ignored, or "" if it was applied.
+`apply_purge` returns "" on success, and otherwise the reason why nothing was purged.
 """
 
 from dataclasses import replace
@@ -29,19 +30,20 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     while count < len(state.files) - 1 and state.files[count].last_index < purge.first_index:
         count += 1
     if not count:
-        # This also happens, harmlessly, on a node whose log begins later than the other nodes'
-        # logs.
+        # There is nothing to purge. This is normal on a node that joined later and never had the
+        # binlog files that the other nodes are purging.
         return f"no complete file ends before index {purge.first_index}"
     drop_oldest_binlog_files(state, changes, count)
     return ""
 
 
 def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
-    """Purge the beginning of the binlog file that is still open, or save the current position (the
-    mark) for such a purge later.
+    """Purge the beginning of the binlog file that is still being received or, if `purge.mark` is
+    set, only save the current position for such a purge later.
 
-    The purge reaches up to this Raft log entry or up to the saved position. Afterwards the file is
-    stored only from there on.
+    The purge reaches up to the file's current end if all of the file lies before
+    `purge.first_index`, and otherwise up to the saved position. Returns "" on success, and
+    otherwise the reason why nothing was changed.
     """
     if not state.files:
         return "there is no file to cut"
@@ -58,7 +60,8 @@ def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Pur
         return "a transaction is open"
     if purge.mark and row.first_index > row.last_index:
         return "nothing is held of the open file"
-    # If the file has no data left, only advance its start, so that the log can be compacted.
+    # This also runs if no events of the binlog file are left. The purge then only advances the
+    # file's first Raft log index, so that older Raft log entries can be deleted.
     cut = _build_state_after_cut(state, purge.description)
     if purge.mark:
         state.mark = cut
@@ -97,8 +100,8 @@ def _purge_open_file_up_to(state: RelayContents, changes: Changes, cut: StateRec
     state.forget_files(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
-    # Add to the purged set instead of replacing it, so that GTID gaps accepted after the purge
-    # position stay in the set.
+    # Add to the purged GTID set instead of replacing the set. The set also holds transactions after
+    # the purge position that the relay never received, and those GTIDs must stay.
     state.purged = state.purged.union(GtidSet.decode(cut.purged))
     row.first_index, row.cut_position = cut.file.first_index, cut.file.cut_position
     row.description, row.repeats = cut.file.description, cut.file.repeats

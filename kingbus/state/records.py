@@ -43,24 +43,30 @@ from kingbus.state.start_lists import ConfigChangeHistory, strip_configuration_l
 from kingbus.state.used_names import NameRun, UsedBinlogNames
 
 STATE_VERSION: Final = 16
-"""The highest version that this program reads. A record has the lowest version that describes its
-content, so that older programs can read what they know.
+"""The highest format version of a saved relay state that this program can read. Each state is saved
+with the lowest version that can express its content, so that older programs can read the state
+whenever possible.
 """
 CHANNELS_VERSION: Final = 3
-"""The format version that a saved relay state needs if it involves named replication channels, or a
-binlog file that is partly purged or marked for a partial purge.
+"""The lowest format version of a saved relay state that can describe named replication channels, or
+a binlog file whose beginning is purged or about to be purged.
 """
 BACKUPS_VERSION: Final = 5
-"""The version of a state record that has registered backups."""
+"""The lowest format version of a saved relay state that can list registered database backups."""
 JOIN_TOKENS_VERSION: Final = 6
-"""The version of a state record that has join tokens."""
+"""The lowest format version of a saved relay state that can hold the tokens with which new nodes
+join the cluster.
+"""
 REMOVED_CHANNELS_VERSION: Final = 8
-"""The version of a state record that has removed channels."""
+"""The lowest format version of a saved relay state that can record removed replication channels."""
 RECEIVE_TIMES_VERSION: Final = 4
-"""The version of a state record that has the times at which binlog files were received."""
+"""The lowest format version of a saved relay state that can record when each binlog file was
+received.
+"""
 DIGEST_BY_FILE_VERSION: Final = 4
-"""Once all members have this version, the state's hash is built from one cached hash for each
-closed file. Older members hash all rows each time, and every member must get the same result.
+"""Nodes compare their relay states by a hash. Once all nodes support this format version, that hash
+is built from one cached hash for each closed binlog file. Until then all nodes hash the metadata of
+every file each time, as older versions do, so that the results match.
 """
 
 
@@ -71,7 +77,9 @@ class UnknownStateVersionError(KingbusError):
 
 
 def build_state_record(state: RelayContents) -> StateRecord:
-    """Build a record of the relay state, without the closed files, which have their own rows."""
+    """Convert the relay state to the protobuf message in which the state is saved. Closed binlog
+    files are left out, because their metadata is stored in separate RocksDB rows.
+    """
     is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
     record = _build_file_start_record(state)
     if is_cut:
@@ -96,10 +104,11 @@ def build_state_record(state: RelayContents) -> StateRecord:
 
 
 def _add_file_names_to_record(record: StateRecord, state: RelayContents, *, before: int) -> None:
-    """Add the names of the binlog files before the ordinal `before` to a record.
+    """Add to a saved relay state the names of all binlog files before the file with the sequence
+    number `before`.
 
-    Once the state stores names as runs, a record of an earlier index gets runs too, because every
-    member can read runs by then.
+    The names are stored as ranges if the relay has switched to ranges. That holds even for a state
+    of an earlier Raft log index, because every node can read ranges by then.
     """
     runs = state.names_used.list_name_ranges_before(before)
     if state.packs_names:
@@ -163,10 +172,11 @@ def _encode_backup_records(state: RelayContents) -> list[BackupNote]:
 
 
 def _source_to_store(state: RelayContents) -> ReceiverSession | None:
-    """Return the record of the last connection to the source, ready to be saved.
+    """Return the record of the last connection to the source, in the form in which the record is
+    saved.
 
-    The list of sources whose history differs from the relay's is added, because it is stored inside
-    that record.
+    The saved form also carries the list of diverged sources, whose transactions conflict with those
+    stored in the relay.
     """
     if state.source is None or not state.differing:
         return state.source
@@ -176,8 +186,8 @@ def _source_to_store(state: RelayContents) -> ReceiverSession | None:
 
 
 def _version_needed(state: RelayContents) -> int:
-    """Return the lowest format version that can store the relay state, not counting its binlog
-    files and the saved position for a partial purge.
+    """Return the lowest format version in which the relay state can be saved. Binlog files and a
+    prepared partial purge are not considered; `build_state_record` raises the version for those.
     """
     commands = [
         Command(source_config=state.source_config),
@@ -228,10 +238,11 @@ def add_audit_and_journal_lines(
 
 
 def build_next_file_start(state: RelayContents, index: int) -> tuple[int, StateRecord]:
-    """Return the ordinal of the binlog file that is about to begin, and the state to store for its
-    start.
+    """Capture the relay state just before a new binlog file begins, and return the file's sequence
+    number with that state.
 
-    The last transaction and the mark are left out, because they are reset when the file begins.
+    Once older files are purged, a new node starts from this state. The last transaction and any
+    prepared partial purge are left out, because both are reset when the file begins.
     """
     assert state.open_transaction is None
     assert not state.ends_in_event
@@ -244,9 +255,10 @@ def build_next_file_start(state: RelayContents, index: int) -> tuple[int, StateR
 
 
 def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
-    """Rebuild the complete state just before the oldest stored file began, from its stored `start`.
+    """Rebuild the complete relay state as it was just before the oldest stored binlog file began.
 
-    The result knows nothing before that file: all GTIDs executed until then count as purged.
+    `start` is the abridged state that was saved at that moment. The result has no earlier files,
+    and all GTIDs executed until then count as purged.
     """
     first = state.files[0]
     assert start.first_file == first.ordinal, (start.first_file, first.ordinal)
@@ -257,8 +269,8 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         whole.cluster_key.CopyFrom(state.cluster_key)
     drop_removed_channels(whole, state)
     if first.cut_position:
-        # Return the stored state as it is, because a state that was saved for a partial purge of a
-        # file is already complete.
+        # The beginning of the oldest binlog file was purged. The state that such a partial purge
+        # saves is already complete, so nothing needs to be added.
         return whole
     state.list_changes.put_back(
         whole,
@@ -273,8 +285,9 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
 
 
 def drop_removed_channels(start: StateRecord, state: RelayContents) -> None:
-    """Remove from the saved state `start` the replication channels that were removed later, because
-    the Raft log has only part of their entries.
+    """Remove from the earlier saved state `start` all replication channels that have since been
+    removed. A node cannot rebuild such a channel, because the Raft log keeps only some of the
+    channel's entries.
     """
     left = [each for each in start.channels if each.number in state.channels.values()]
     if len(left) == len(start.channels):
@@ -283,8 +296,8 @@ def drop_removed_channels(start: StateRecord, state: RelayContents) -> None:
         start.removed_channels.last_number = len(start.channels)
     del start.channels[:]
     start.channels.extend(left)
-    # A saved state that is stored without its lists of users, servers, members and backups keeps
-    # its real version in `whole_version`.
+    # Raise the format version of the saved state. If the state's lists of users, servers, members
+    # and backups were stripped to save space, the real version is kept in `whole_version`.
     if start.whole_version:
         start.whole_version = max(start.whole_version, REMOVED_CHANNELS_VERSION)
     else:

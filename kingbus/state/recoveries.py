@@ -1,4 +1,8 @@
-"""Recoveries in the relay state: users that see a channel's log as it was at a chosen end."""
+"""Finds the point-in-time recoveries in progress.
+
+Each recovery is stored as a special kingbus user, to whom the binlog is served only up to the
+recovery's stop position.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -8,7 +12,9 @@ from kingbus.state.retention import ReplicaRetentionNeed
 
 
 def recoveries(users: Mapping[str, User]) -> Iterator[User]:
-    """Yield the users that are point-in-time recoveries, ordered by name."""
+    """Yield the special users through which point-in-time recoveries read the binlog up to a stop
+    position, ordered by name.
+    """
     return (users[name] for name in sorted(users) if users[name].HasField("end"))
 
 

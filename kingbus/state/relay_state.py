@@ -68,13 +68,17 @@ from kingbus.state.sessions import (
 
 
 class RelayState(RelayContents):
-    """The replicated state of one channel, which changes by applying the log's commands."""
+    """The replicated state of one replication channel (binlog files, GTID sets, source and
+    configuration), which every node changes identically by applying Raft log commands.
+    """
 
     def apply(self, index: int, command: Command, *, packet_bytes: int = 0) -> Changes:
-        """Apply the command of entry `index`, which is followed by `packet_bytes` bytes of packets.
+        """Apply the command of Raft log entry `index` to this relay state, and return the database
+        changes that the caller must write.
 
-        Never raises because of a command's content: `accepted` and `reason` say whether it was
-        applied. Applying an index a second time changes nothing.
+        `packet_bytes` is the size of the MySQL packets that follow the command in the entry. An
+        invalid command never raises an exception: the result says whether the command was accepted,
+        and why not. Applying the same index a second time changes nothing.
         """
         changes = Changes(index=index)
         if index <= self.index:
@@ -141,8 +145,8 @@ class RelayState(RelayContents):
         if changes.accepted:
             match command.WhichOneof("kind"):
                 case "event_batch":
-                    # Do nothing here, because `apply_batch` has already decided whether the state
-                    # must be saved.
+                    # For a batch of binlog events, `apply_batch` has already decided whether the
+                    # relay state must be saved.
                     pass
                 case "user_changes" | "audit" | "journal":
                     changes.checkpoint = self.is_checkpoint_due
@@ -150,8 +154,6 @@ class RelayState(RelayContents):
                     changes.checkpoint = True
         self.check()
         return changes
-
-    # -- records ----------------------------------------------------------------------------
 
     def to_record(self) -> StateRecord:
         """Serialize this relay state into a record that can be saved. Closed binlog files are left
@@ -174,10 +176,11 @@ class RelayState(RelayContents):
         return state
 
     def at_start(self, start: StateRecord) -> StateRecord:
-        """Rebuild the complete state just before the oldest stored file began, from its stored
-        `start`.
+        """Rebuild the complete relay state as it was just before the oldest stored binlog file
+        began, including the audit and journal lines of that time.
 
-        The result knows nothing before that file: all GTIDs executed until then count as purged.
+        `start` is the abridged state that was saved at that moment. The result has no earlier
+        files, and all GTIDs executed until then count as purged.
         """
         audit, journal = until(self.audit, start.index), until(self.journal, start.index)
         return add_audit_and_journal_lines(at_start(self, start), audit, journal)

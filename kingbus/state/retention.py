@@ -36,16 +36,19 @@ EXTRAPOLATION_LOG_BYTES_MIN: Final = 256 << 20
 the database consists mostly of its buffers.
 """
 SEGMENTS_IN_RESERVE_MIN: Final = 4
-"""The Raft log's segment files are made smaller if necessary, so that this many fit into the log's
-share of `reserve-data-size`. Two of these segments cannot be purged.
+"""At least this many Raft log segment files must fit into the log's share of the configured disk
+space (`reserve-data-size`); otherwise the segment size is reduced. Two of the files, the active and
+the preallocated segment, can never be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
 CLOCK_DRIFT_SECONDS_MAX: Final = 1.0
-"""The wall clock may gain this much on the monotonic clock between two checks. A larger gain is a
-jump.
+"""Between two retention checks, the wall clock may run ahead of the monotonic clock by this many
+seconds. A larger difference counts as a clock jump, which must not make binlog files expire early.
 """
 CLOCK_JUMP_SETTLE_SECONDS_MIN: Final = 3600.0
-"""A forward jump of the wall clock must last this long before it counts for the age of files."""
+"""After the wall clock jumps forward, the new time is used for the age of binlog files only once
+the jump has lasted this many seconds. A briefly wrong clock therefore purges nothing.
+"""
 BINLOGS_IN_RESERVE_MIN: Final = 3
 """The configured disk space (`reserve-data-size`) should hold this many of the source's binlog
 files: one open, one being read, and one to purge.
@@ -93,14 +96,13 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
-    """The disk usage of one node: its log's segments, oldest first, and its state database (the
-    index).
+    """The disk space that one node uses for its Raft log segment files and its RocksDB database.
 
-    `starts` are the first log indexes of the segments. `sizes` are their bytes, counting only the
-    used part of the last segment. `index_bytes` is the space that the database uses or has set
-    aside, and `index_used` the space that it uses. `saved` holds the bytes that packing saved, by
-    each segment's first index. `passing_bytes` are used only temporarily while the node catches up,
-    and are no reason to purge.
+    `starts` has the first Raft log index of each segment, oldest first, and `sizes` each segment's
+    bytes, counting only the used part of the last segment. `index_bytes` is the space that is used
+    by or set aside for the database, and `index_used` the space that the database really uses.
+    `saved` has the bytes that compaction saved in each segment, by the segment's first index.
+    `passing_bytes` are used only while the node catches up, and are no reason to purge.
     """
 
     starts: Sequence[int]
@@ -153,36 +155,36 @@ class Usage:
 
     @property
     def allocated_disk_bytes(self) -> int:
-        """The disk space of the log, counting the active and the preallocated segment at full
-        size.
+        """The disk space allocated to the Raft log's segment files. The segment being written and
+        the preallocated next segment both count at full size.
         """
         closed = sum(self.sizes[:-1])
         return closed + max(self.sizes[-1], self.segment_bytes) + self.segment_bytes
 
     def count_retained_bytes_from(self, index: int) -> int:
-        """Return the bytes that must stay while entry `index` is kept: its segment and all later
-        segments.
+        """Return the disk space that the Raft log needs as long as entry `index` is kept: the size
+        of that entry's segment file and of all later segment files.
         """
         at = max(0, bisect_right(self.starts, index) - 1)
         return self._cumulative_sizes[-1 - at] if self._cumulative_sizes else 0
 
     def first_needed(self) -> int:
-        """Return the first Raft log index of the oldest segment that can be kept without exceeding
-        `reserve-data-size`.
+        """Return the oldest Raft log index that this node can keep without exceeding its configured
+        disk space (`reserve-data-size`). The result is always the first index of a segment file.
         """
         fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.passing_bytes))
         return self.starts[-fitting]
 
     @cached_property
     def _cumulative_sizes(self) -> Sequence[int]:
-        """The cumulative sizes of the newest one, two, three and more segments, cached for use with
-        each replica.
+        """The running totals of the Raft log's segment file sizes, starting from the newest file.
+        The list is cached, because it is used once for each replica.
         """
         return list(accumulate(reversed(self.sizes)))
 
     def bytes_until_purge(self, index: int) -> int:
-        """Return the bytes that can still be written before the file that begins at entry `index`
-        is purged.
+        """Return how many more bytes can be written to the Raft log before lack of disk space
+        forces a purge of the binlog file that begins at log entry `index`.
         """
         return max(0, self.target - self.count_retained_bytes_from(index))
 
@@ -200,12 +202,12 @@ class Policy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaRetentionNeed:
-    """The oldest binlog file that a replica still needs, given by `index`, the Raft log entry with
-    which that file begins.
+    """The oldest binlog file that one replica still needs, so that a purge can spare the file.
 
-    `channel` is the number of the channel that the replica reads, and `host` its address for
-    messages. A replica with `is_forgotten` was attached once and no longer needs anything.
-    `refusal` says why its last dump ended with error 1236, if it did.
+    `index` is the Raft log entry with which that file begins. `channel` is the number of the
+    replication channel that the replica reads, and `host` is the replica's address, for messages.
+    With `is_forgotten`, the replica was connected once and no longer needs any file. `refusal` says
+    why the replica's last binlog dump ended with error 1236, if it did.
     """
 
     replica: str
@@ -219,11 +221,12 @@ class ReplicaRetentionNeed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """A purge decision: `first` is the oldest binlog file to keep. Nothing is purged without a
-    `reason`.
+    """The decision on which binlog files to purge: all files before `first`, or no file if `reason`
+    is empty.
 
-    `reason` is `reserve`, `age` or `by hand`. `cut_off` names the replicas that lose data that they
-    have not read. `is_too_large` says that the open file alone exceeds the reserve.
+    `reason` is `reserve` (disk space), `age` or `by hand`. `cut_off` names the replicas that have
+    not yet read the files to be purged. `is_too_large` says that the current binlog file alone
+    exceeds the configured disk space.
     """
 
     first: FileRow | None = None

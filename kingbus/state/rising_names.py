@@ -21,9 +21,9 @@ FILE_NUMBERS_PER_BLOCK: Final = 1_000_000
 source gets a block of this many file numbers. A source with higher numbers takes several blocks.
 """
 FIRST_RENUMBERED_BLOCK: Final = 100
-"""The first block of numbers for binlog files that are renumbered after a change of source. It
-gives numbers of nine digits, which are far above a source's own numbers and still fit a 32-bit
-integer.
+"""After a change of source, binlog files are renumbered for CDC clients, with a block of a million
+numbers for each source. Blocks start at this value, which gives nine-digit numbers such as
+mysql-bin.102000003: far above a source's own numbers, but still within a 32-bit integer.
 """
 _FILE_NUMBER_DIGITS_MAX: Final = 18
 
@@ -51,8 +51,8 @@ class MonotonicFileNames:
     def __init__(self, used: UsedBinlogNames) -> None:
         self.used = used
         self._starts: list[tuple[_RenumberedFileRange, int]] = []
-        """For each range of consecutively numbered binlog files, this list holds how the range is
-        renumbered and the new number of its first file.
+        """One item for each range of consecutively numbered binlog files: the offset by which the
+        range is renumbered for CDC clients, and the new number of the range's first file.
         """
 
     def of(self, file: FileRow) -> str:
@@ -99,8 +99,11 @@ class MonotonicFileNames:
         return self.used.name(ordinal) if ordinal else name
 
     def is_ambiguous(self, file: FileRow) -> bool:
-        """Return whether a client that uses renumbered file names could mistake this binlog file's
-        ordinary name for a file of the first source that never arrived.
+        """Return whether this binlog file's ordinary name could mean a different file to a CDC
+        client that uses renumbered names.
+
+        The first source's files keep their names. So if that source ended at binlog.000005, a later
+        source's binlog.000006 could be mistaken for a file of the first source that never arrived.
         """
         run, (stem, number) = (
             self._look_up_file_number(file.ordinal)[0],
@@ -127,13 +130,13 @@ class MonotonicFileNames:
         return run, number + offset if self.used.runs[index].epoch else number
 
     def _compute_range_start(self, index: int) -> tuple[_RenumberedFileRange, int]:
-        """Compute how the range of consecutive binlog files at `index` is renumbered, and the new
-        number of its first file.
+        """Compute the renumbering for CDC clients of the `index`-th range of consecutively numbered
+        binlog files. Returns the renumbering and the new number of the range's first file.
         """
         name, _, epoch = self.used.runs[index]
         before = self.used.first_ordinals[index] - 1
-        # Do not advance the numbering for these files, because a restore from an archive has only
-        # guessed their names.
+        # Binlog files without an epoch number are not renumbered and use up no numbers, because
+        # their names were only guessed during a restore from an archive.
         if not epoch:
             return self._look_up_file_number(before)
         run = self._choose_next_file_range(before, epoch, name)
@@ -146,8 +149,9 @@ class MonotonicFileNames:
             return _RenumberedFileRange(epoch, 0, stem)
         if epoch == run.epoch and run.offset + number > last and (run.offset or stem == run.stem):
             return run
-        # Set aside a block of file numbers even for a source that sent no file, because a client's
-        # snapshot may have been given a file name in that block.
+        # Reserve a block of file numbers for every source, even a source that sent no binlog file.
+        # A CDC client may already have been given a file name from that block as the position of
+        # its initial snapshot.
         if run.offset:
             block = last // FILE_NUMBERS_PER_BLOCK + max(1, epoch - run.epoch)
         else:

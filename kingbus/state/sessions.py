@@ -1,6 +1,7 @@
-"""Commands about the source: configuration, choice, sessions, gaps and differing history.
+"""Applies the Raft log commands that concern the replication source: its configuration, which
+server is the source, new connections to the source, accepted GTID gaps and diverged sources.
 
-Each function returns why the command is ignored, or "" if it was applied.
+Each `apply_` function returns "" on success, and otherwise the reason why nothing was changed.
 """
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -88,8 +89,8 @@ def apply_receiver_session(state: RelayContents, changes: Changes, session: Rece
     if holds_epoch and state.source and state.source.source_uuid != session.source_uuid:
         return f"another source uuid needs an epoch above {state.epoch}"
     if state.accepted_gap and session.epoch == state.epoch:
-        # Reject this connection to the source, because it was planned before the GTID gap was
-        # accepted and would continue the old binlog file.
+        # Reject a source connection that was prepared before an operator accepted a GTID gap. That
+        # connection would continue the old binlog file, but a new file must begin after the gap.
         return f"a session after an accepted gap needs an epoch above {state.epoch}"
     if state.is_empty:
         try:
@@ -106,9 +107,10 @@ def apply_receiver_session(state: RelayContents, changes: Changes, session: Rece
         state.choice = copy_protobuf_message(state.choice)
         state.choice.is_new = False
     if session.mode:
-        # Drop the initial GTID set, which has been applied and may be large. If the connection's
-        # record has no mode, the cluster has older nodes that keep the set, so this node must keep
-        # it too.
+        # Drop the relay's initial GTID set from the stored connection record, because the set has
+        # been applied and may be large. A record without a `mode` means that the cluster still has
+        # older nodes, which keep the set; this node must then keep the set too, to reach the same
+        # state.
         state.source.ClearField("start_set")
     if session.source_uuid not in state.source_uuids:
         state.source_uuids.append(session.source_uuid)
@@ -170,13 +172,14 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return "none of these transactions is missing"
     end_receiver_session(state, changes)
     state.executed = state.executed.union(gtids)
-    # Update the MariaDB position explicitly. For a gap written by an older version, the highest
-    # sequence number counts instead.
+    # Move the relay's MariaDB GTID position to the gap's GTIDs, even if their sequence numbers are
+    # lower. For a gap that an older kingbus version recorded, the highest sequence number stays the
+    # position.
     if gap.keeps_files or state.fallen:
         last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
         state.fallen = format_out_of_order_domains(state.executed, Position(last))
-    # If several gaps are accepted at one position, the earlier files are kept only if all gaps keep
-    # them.
+    # If an operator accepts several GTID gaps at one binlog position, keep the binlog files before
+    # that position only if every gap allows it.
     state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
     state.accepted_gap = state.accepted_gap.union(gtids)
     if state.gap_keeps_files:
@@ -187,17 +190,19 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         del state.choice.abandoned[:]
         state.choice.abandoned.extend(abandoned)
     if state.source is not None:
-        # Accepting the gap also accepts the source's differing history. The gap cuts off the
-        # replicas that have transactions which the source lost.
+        # By accepting the GTID gap, the operator also accepts that the source has diverged, so
+        # clear that record. Replicas that have transactions which the source lost can no longer
+        # replicate past the gap.
         state.differing.forget(state.source.source_uuid)
     return ""
 
 
 def apply_history_differs(state: RelayContents, changes: Changes, record: HistoryDiffers) -> str:
-    """Record that a source's history differs, or that this is settled, and end any session with
-    that source.
+    """Record that a source's transactions conflict with those stored in the relay, or that this
+    conflict is resolved, and end any connection to that source.
 
-    The stored transactions are still served.
+    Replicas can still read the stored transactions. Returns "" on success, and otherwise the reason
+    why nothing was changed.
     """
     if record.channel != state.channel:
         return f"channel {record.channel} is not served"
@@ -207,7 +212,8 @@ def apply_history_differs(state: RelayContents, changes: Changes, record: Histor
     if not reason and state.source.source_uuid == record.source_uuid:
         end_receiver_session(state, changes)
         if record.settled:
-            # Begin a new series of binlog files, because the source has the transactions but
-            # probably in other files.
+            # The conflict with the source is resolved, so begin a new series of binlog files
+            # (epoch). The source has the relay's transactions, but probably at other files and
+            # positions.
             state.epoch += 1
     return reason

@@ -15,8 +15,9 @@ from kingbus.pb.record_pb2 import ListChange, RelayState
 from kingbus.state.accounts import get_user_account_key
 
 OMITTED_LISTS_VERSION: Final = 4
-"""The format version of a saved relay state from which the lists of users, servers, members and
-backups were removed. An older program, which cannot restore the lists, refuses this version.
+"""The format version of a relay state that is saved without its users, listeners, members and
+backups, to save space. An older program cannot put these lists back, and therefore refuses this
+version.
 """
 
 _ConfigItemKey: TypeAlias = str | int | tuple[str, str]
@@ -24,10 +25,11 @@ ConfigListItem: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
 
 
 def strip_configuration_lists(start: RelayState) -> None:
-    """Remove the users, servers, members and backups from the state saved for a binlog file's
-    start, to keep that state small.
+    """Remove the lists of users, listeners, members and backups from a relay state that is about to
+    be saved.
 
-    The state's original format version is saved in `whole_version`.
+    A state is saved for the start of every binlog file, so each must be small. The state's original
+    format version is kept in `whole_version`.
     """
     if not (start.users or start.servers or start.members or start.backups):
         return
@@ -39,8 +41,9 @@ def strip_configuration_lists(start: RelayState) -> None:
 
 
 class ConfigChangeHistory:
-    """The previous values of changed users, servers, members and backups, in the order of the
-    log.
+    """An undo log for the cluster's users, listeners, members and backups. It keeps each item's
+    previous value in Raft log order, so that the lists can be rebuilt as they were when a binlog
+    file began.
     """
 
     def __init__(self, known: Iterable[ListChange] = ()) -> None:
@@ -79,8 +82,8 @@ class ConfigChangeHistory:
         self._changes.append(change)
 
     def forget(self, index: int) -> None:
-        """Drop the changes before the log entry `index`, because no stored file's start needs them
-        any more.
+        """Drop the configuration changes made before Raft log entry `index`. The binlog files
+        before that entry are purged, so the configuration of that time is never rebuilt again.
         """
         self._changes = [each for each in self._changes if each.index >= index]
 

@@ -1,8 +1,9 @@
-"""Applies the usual event batch in one pass: whole transactions that continue the open file.
+"""The fast path for applying the most common batch of binlog events: a small batch of whole
+transactions that continues the current binlog file.
 
-This fast path accepts only batches that `batch_checks` accepts, and produces the same state and row
-as `batches`. Any other batch is left to those two modules, which also report what is wrong with it.
-Members choose their path independently, so a check that is added there must also be added here.
+This path accepts only batches that `batch_checks` accepts, and produces the same state and metadata
+as `batches`. Any other batch is left to those two modules, which also report errors. Each node
+chooses its path independently, so a check that is added to `batch_checks` must also be added here.
 """
 
 from collections.abc import Sequence
@@ -21,15 +22,15 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.contents import RelayContents
 
 SINGLE_GTID_INTERVAL_STRUCT: Final = Struct("<Q16sQQQ")
-"""The layout of `GtidSet.encode` for one interval of one untagged UUID: 1, the UUID, 1, and the
-half-open interval.
+"""The binary layout of an encoded GTID set that has one untagged UUID with one interval: the number
+of UUIDs (1), the UUID, the number of intervals (1), the first number, and the last number plus one.
 """
 
 
 @dataclass(slots=True)
 class SteadyBatch:
-    """A batch of complete transactions that was applied on the fast path. `before` and `end` are
-    the ends of the log that replicas may read, before and after the batch.
+    """A small batch of complete binlog transactions that `try_apply_batch_fast` has applied.
+    `before` and `end` are the positions up to which replicas may read before and after the batch.
     """
 
     row: BatchRow
@@ -44,8 +45,10 @@ class SteadyBatch:
 def try_apply_batch_fast(
     state: RelayContents, index: int, meta: EventBatch, packets: memoryview
 ) -> SteadyBatch | None:
-    """Apply the event batch of entry `index`, or return None, with nothing changed, if it needs the
-    general path.
+    """Apply the batch of binlog events in Raft log entry `index`, if the batch is small, valid and
+    has only whole transactions.
+
+    Otherwise return None with nothing changed; the caller must then use `apply_batch`.
     """
     if index <= state.index or not _continues_open_binlog(state, meta):
         return None
@@ -57,8 +60,8 @@ def try_apply_batch_fast(
         return None
     offsets = unpack(f"<{count}I", encoded_offsets)
     starts = unpack(f"<{transactions}I", encoded_starts)
-    # Check the shortest packet and the shortest transaction. The last of each ends where the batch
-    # ends.
+    # Check that every packet is at least as long as a packet header, and that every transaction has
+    # at least one packet. The last packet and the last transaction end where the batch ends.
     if offsets[0] or min(map(sub, (*offsets[1:], size), offsets)) < PACKET_HEADER_BYTES:
         return None
     if min(map(sub, (*starts[1:], count), starts)) < 1:

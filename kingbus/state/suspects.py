@@ -21,37 +21,40 @@ COMPARISON_REASON_PREFIX: Final = "a comparison found"
 shown that its rows differ.
 """
 SKIPPED_TRANSACTIONS_REASON: Final = "its recovery has left transactions out"
-"""The reason recorded for a server whose point-in-time recovery skipped transactions. It is the
-only reason for distrusting a server's rows that does not block a manual promotion, which may be the
-recovery's purpose.
+"""The reason that is recorded for distrusting a server's rows after a point-in-time recovery of the
+server skipped transactions. Unlike all other reasons, this reason does not block a manual
+promotion, because promoting the recovered server may be the purpose of the recovery.
 """
 
 UNEXAMINED_RESTART_WARNING: Final = (
     "it has restarted without durable flushing, and nobody could see yet whether it crashed"
 )
-"""The warning about a restart that nobody has examined yet. It prevents a promotion, but does not
-mark the server as suspect, because an observation with more privileges can clear it.
+"""The warning for a server that restarted with unsafe flush settings, until somebody has checked
+whether the server crashed. The warning blocks the server's promotion, but is no permanent mark,
+because a check with more privileges can clear the warning.
 """
 
 Shutdown: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
-"""How a server was shut down since it was last recorded. `last-orderly` says nothing about earlier
-shutdowns than the last.
+"""How a database server was shut down since kingbus last saw the server. `last-orderly` means that
+the latest shutdown was clean but earlier shutdowns are unknown, and `unproven` that no sign of a
+clean shutdown was found.
 """
 
 
 class TooManySuspectsError(KingbusError):
-    """No more servers can be marked as suspect. Dropping a record could let a suspect server become
-    the source.
+    """Raised when the list of servers whose rows may differ from the source's is full. No record is
+    dropped to make room, because a server with wrong rows could then become the source.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerObservation:
-    """One observation of a server's start time and settings; see `ServerRecord` in
-    `pb/command.proto`.
+    """A report of a database server's start time, flush settings and replication filters, from
+    which kingbus decides whether the server may have lost rows.
 
-    `omissions` is None if no replication channel was seen. `shutdown` says how the server was shut
-    down since its recorded start, if that was examined.
+    `omissions` is None if no replication channel was seen on the server. `shutdown` says how the
+    server was shut down since its recorded start, if that was checked. `ServerRecord` in
+    `pb/command.proto` describes the other fields.
     """
 
     identity: str
@@ -73,10 +76,12 @@ def find_server_record(choice: SourceChoice, identity: str, address: str = "") -
 
 
 def get_suspect_reason(choice: SourceChoice, identity: str) -> str:
-    """Say why a server's rows may differ from the source's; "" if no reason is known.
+    """Return the recorded reason why a database server's rows may differ from the source's, or ""
+    if no reason is known.
 
-    This also converts the marks of version 0.4.0. `filtered` and `restored` are still written,
-    because a recovery needs their lists of tables and transactions.
+    The reason is also derived from the lists `choice.filtered` and `choice.restored`, which were
+    the only records in version 0.4.0. Those lists are still written, because a point-in-time
+    recovery needs their tables and transactions.
     """
     if not identity:
         return ""
@@ -101,8 +106,8 @@ def describe_data_loss_risk(choice: SourceChoice, identity: str) -> str:
 
 
 def _restore_skipped_transactions(choice: SourceChoice, identity: str) -> bool:
-    """Return whether a recovery of this server has left out transactions that the source
-    applied.
+    """Return whether a point-in-time recovery of this server skipped transactions that the source
+    has applied, so that the server lacks their rows.
     """
     found = [each.left_out for each in choice.restored if each.server_uuid == identity]
     return bool(found) and not decode_optional_gtid_set(choice.left_out).union(
@@ -145,7 +150,8 @@ def forget(choice: SourceChoice, identity: str) -> None:
     clear(choice, identity)
     remove_matching_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
-        # Increment the counter, so that table comparisons which began before the copy are ignored.
+        # Advance `suspect_number`, so that the result of a `kingbus instance verify` that began
+        # before the server's data was replaced is ignored.
         if record.identity == identity:
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
@@ -160,19 +166,22 @@ def needs_shutdown_check(record: ServerRecord, sighting: ServerObservation) -> b
 
 
 def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
-    """Store a server's observed start time and settings, and record if they mean that the server
-    may lack rows.
+    """Store a database server's observed start time, flush settings and replication filters, and
+    mark the server as suspect if they show that the server may lack rows.
 
-    A restart with unsafe flush settings stays `unexamined` until somebody has examined the shutdown
-    before it.
+    A restart with unsafe flush settings is recorded as `unexamined` until somebody has checked
+    whether the server crashed.
     """
     identity, known = sighting.identity, find_server_record(choice, sighting.identity)
     omissions = known.omissions if sighting.omissions is None else sighting.omissions
     if identity == choice.server_uuid:
-        omissions = ""  # The source's rows are right by definition.
+        # Ignore replication filters on the source, because the source's rows are the reference for
+        # all other servers.
+        omissions = ""
     elif omissions != known.omissions:
-        # Distrust the server even if its replication filter was just removed, because the filter
-        # may have acted during a comparison of tables.
+        # Mark the server as possibly lacking rows even if its replication filter was just removed.
+        # The filter may have dropped changes while `kingbus instance verify` was comparing the
+        # tables.
         reason = f"it has replicated with {omissions or known.omissions}"
         mark(choice, identity, reason, sighting.address)
     record = _find_or_add_record(choice, identity, sighting.address)
@@ -196,8 +205,11 @@ def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
 
 
 def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> None:
-    """Record that other servers' rows may differ, if they may have applied transactions which a new
-    source's point-in-time recovery has skipped.
+    """Mark the other database servers as suspect when a server whose point-in-time recovery skipped
+    transactions becomes the source.
+
+    Those servers may have applied the skipped transactions, and so have rows that the source lacks.
+    Servers whose own recovery skipped the same transactions are not marked.
     """
     if not (
         added := decode_optional_gtid_set(choice.left_out).subtract(
@@ -217,7 +229,9 @@ def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verification:
-    """The result of `instance verify`; `RecordVerification` in the admin API has the fields."""
+    """The result of `kingbus instance verify`, which compares the tables of two database servers.
+    `RecordVerification` in the admin API describes the fields.
+    """
 
     identity: str
     against: str
@@ -227,7 +241,10 @@ class Verification:
 
 
 def record_verification_result(choice: SourceChoice, result: Verification, now: int) -> str:
-    """Store the result of a comparison, and return a sentence that says what was recorded."""
+    """Store the result of comparing two servers' tables (`kingbus instance verify`), by marking a
+    server as suspect or as verified. Returns a sentence for the operator that says what was
+    recorded.
+    """
     if doubt := describe_data_loss_risk(choice, result.against):
         return f"nothing is recorded, because the other server is suspect: {doubt}"
     candidates = {e.identity for e in choice.instances if e.may_promote and e.role != "seeding"}
@@ -235,14 +252,17 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
         return "nothing is recorded, because the other server is neither the source nor a candidate"
     was_suspect = bool(describe_data_loss_risk(choice, result.identity))
     if result.difference:
-        # Blame the replica for a difference in rows, unless the source's own rows were already in
-        # doubt.
+        # If the source and a replica have different rows, mark the replica as wrong, unless the
+        # source's rows were already in doubt.
         is_source = result.identity == choice.server_uuid and not was_suspect
         differing = result.against if is_source else result.identity
         mark(choice, differing, result.difference)
         record = find_server_record(
-            choice, differing
-        )  # A proven difference replaces an earlier reason.
+            choice,
+            differing,
+            # The difference that the comparison has proven replaces any earlier reason for
+            # distrusting the server.
+        )
         record.suspect, record.verified_at = result.difference, 0
         return f"the {'other ' if is_source else ''}server is recorded as suspect"
     if not result.is_complete:
@@ -260,7 +280,10 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
 
 
 def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
-    """Find or add a server's record. Raises TooManySuspectsError."""
+    """Return the record of a database server's restarts and possible data loss, adding a blank
+    record if there is none. Raises TooManySuspectsError if the list is full and no record can be
+    dropped.
+    """
     if all(each.identity != identity for each in choice.servers):
         if len(choice.servers) >= SERVER_RECORDS_MAX:
             _drop_oldest_record(choice)

@@ -1,8 +1,9 @@
-"""The served names of all files that a relay has ever held, kept as runs of consecutive numbers.
+"""Remembers the name of every binlog file that the relay has ever served to replicas, as ranges of
+consecutive file numbers.
 
-No name may be served twice, so a name is remembered after its file is purged. A source numbers its
-files consecutively, so one run describes any number of files, and only a change of source begins
-new runs.
+No name may be served twice, so a name is remembered even after its file is purged. A source numbers
+its files consecutively, so one range describes any number of files, and only a change of source
+begins new ranges.
 """
 
 import re
@@ -52,26 +53,31 @@ class UsedBinlogNames(Mapping[str, int]):
         self.first_ordinals: list[int] = []
         """The ordinal of the first binlog file in each range of consecutively numbered files."""
         self._by_pattern: dict[tuple[str, int], list[tuple[int, int]]] = {}
-        """For each binlog base name and number of digits, this holds the first file number and the
-        index of each range of consecutive files, sorted for binary search.
+        """An index for looking up a binlog file by name. It maps a base name and digit count, such
+        as ("binlog.", 6), to a sorted list with the first file number and the list index of each
+        range of consecutive files.
         """
         self._next_in_run: tuple[tuple[str, int], int] | None = None
-        """The base name, digit count and number of the binlog file name that would continue the
-        last range of consecutive files.
+        """The binlog file name that would continue the last range of consecutive files, split into
+        parts: binlog.000043 is (("binlog.", 6), 43).
         """
         for name, epoch in names:
             self.add(name, epoch)
 
     @classmethod
     def from_runs(cls, runs: Iterable[NameRun]) -> Self:
-        """Rebuild the set of used names from the `runs` of another `UsedBinlogNames`."""
+        """Build the set of used binlog file names from ranges of consecutively numbered files,
+        oldest first.
+        """
         names = cls()
         for run in runs:
             names._add_name_range(run)
         return names
 
     def add(self, name: str, epoch: int) -> None:
-        """Record the name of the next file. The name must not have been used."""
+        """Record the name of the newest binlog file, which must not have been used before. `epoch`
+        is a number that rises with each change of source.
+        """
         pattern, number = _split_file_name(name)
         if (pattern, number) != self._next_in_run or epoch != self.runs[-1].epoch:
             self._add_name_range(NameRun(name, 1, epoch))
@@ -137,11 +143,12 @@ class UsedBinlogNames(Mapping[str, int]):
 
 
 class EpochFiles(Mapping[str, int]):
-    """Maps the source's name of each binlog file received in one epoch (from one source) to its
-    creation time, for `ResumePoint.held_files`.
+    """Maps the name of each binlog file that was received from one source (in one epoch) to the
+    file's creation time, for `ResumePoint.held_files`.
 
     `created` has the creation times of the files that are still stored. Purged files have the time
-    0, and are looked up in a copy of the name ranges, because there may be millions of them.
+    0, and are looked up in a copy of the file name ranges, because there may be millions of purged
+    files.
     """
 
     def __init__(self, used: UsedBinlogNames, epoch: int, created: Mapping[str, int]) -> None:

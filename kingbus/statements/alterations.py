@@ -49,7 +49,9 @@ _HARMLESS_CLAUSES: Final = frozenset(
     | {"PAGE_CHECKSUM", "TRANSACTIONAL", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE", "UPGRADE"}
     | {"STORAGE", "INSERT_METHOD", "SECONDARY_ENGINE_ATTRIBUTE", "TABLE_CHECKSUM"}
 )
-"""The first words of options and clauses that leave all columns and rows as they are."""
+"""The first keywords of those ALTER TABLE clauses and table options that normally change no column
+and no row, such as COMMENT or ROW_FORMAT.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +69,10 @@ class ColumnChange:
 
 @dataclass(slots=True, kw_only=True)
 class Alteration:
-    """The effects of one DDL statement on its table.
+    """What one DDL statement does to the columns, keys and rows of its table.
 
-    A CREATE TABLE adds all of its columns, unless it has a `model` or a query.
+    A CREATE TABLE counts as adding all of its columns, unless the table is created with LIKE or
+    from a SELECT.
     """
 
     doubt: str = ""
@@ -92,8 +95,8 @@ class Alteration:
     charset: str = ""
     """The table's new default character set."""
     converts: bool = False
-    """Whether the statement has CONVERT TO CHARACTER SET. A conversion counts as possibly changing
-    rows (`doubt`), unless it is to utf8mb4, which can only widen columns.
+    """Whether the statement has CONVERT TO CHARACTER SET. Such a conversion also counts as possibly
+    changing the stored rows, unless the target is utf8mb4, which can only widen columns.
     """
     is_in_place: bool = False
     """Whether the statement's ALGORITHM forbids copying the table, so that no stored value has
@@ -111,7 +114,9 @@ class Alteration:
 
 
 def alteration_of(statement: Statement) -> Alteration:
-    """Work out what a statement does to its table. The statement must include its text."""
+    """Parse a DDL statement and return what the statement does to the columns, keys and rows of its
+    table. `statement.text` must be set.
+    """
     verb = statement.verb
     if statement.is_unreadable:
         return Alteration(doubt=UNREADABLE)
@@ -155,8 +160,8 @@ class _ClauseParser:
             list(consume_clause_keywords(reader))
             if reader.has_more_tokens:
                 reader.expect(",")
-        # Treat a column's default as unknown if several clauses name the column, because MariaDB
-        # lets a statement redefine the column that it adds.
+        # If several clauses of one ALTER TABLE name the same column, treat that column's default
+        # value as unknown. MariaDB lets a statement add a column and then redefine it.
         clauses = Counter([*found.defaults, *(each.new.lower() for each in found.columns)])
         for change in found.columns:
             if change.spec and clauses[change.new.lower()] > 1:

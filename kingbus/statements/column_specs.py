@@ -60,7 +60,9 @@ class ColumnSpec:
     unknown.
     """
     is_stamped: bool = False
-    """Whether the default is NOW(), with as many fractional digits as the column has."""
+    """Whether the column's default is CURRENT_TIMESTAMP (or a synonym such as NOW()), with the same
+    fractional precision as the column.
+    """
     is_generated: bool = False
     is_numbered: bool = False
     """Whether the column is AUTO_INCREMENT."""
@@ -114,8 +116,10 @@ def read_column(reader: StatementReader) -> ColumnSpec:
 
 
 def read_charset_clause(reader: StatementReader, key: str) -> str:
-    """Read the character set that the keyword `key` introduces, or return "" if it introduces
-    none.
+    """Parse a character set clause, such as CHARSET=latin1 or COLLATE latin1_bin, whose first
+    keyword `key` was just consumed.
+
+    Returns the character set's name, or "" if `key` begins no such clause.
     """
     if key in {"CHARSET", "COLLATE"} or (key in {"CHARACTER", "CHAR"} and reader.take("SET")):
         reader.take("=")
@@ -150,7 +154,9 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
 
 
 def _read_type_size(reader: StatementReader) -> int:
-    """Take the digits of a length or a precision. Raises RefusedStatementError for too many."""
+    """Parse a number in a column's type, such as the 255 of VARCHAR(255). Raises
+    RefusedStatementError if the number has too many digits.
+    """
     digits = reader.advance().lstrip("0") or "0"
     if len(digits) > _SIZE_DIGITS_MAX:
         raise unreadable()
@@ -164,15 +170,17 @@ def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
         reader.skip_past(")")
     text = reader.text(start, reader.index).decode(errors="replace")
     if now := _CURRENT_TIMESTAMP_PATTERN.fullmatch(text.upper().replace(" ", "")):
-        # Only outside of an expression does a plain NOW() take the column's precision.
+        # `DEFAULT NOW()` takes the column's fractional precision. With an explicit precision, or
+        # inside a parenthesized expression, the precision has to equal the column's.
         spec.is_stamped = not any(now.groups()) or int(now[2] or 0) == sum(spec.sizes)
     elif spec.default == "''" and reader.dialect.sql_mode & _EMPTY_STRING_IS_NULL:
         spec.default = None
 
 
 def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
-    """Tell whether inserting the constant gives the default's value in any session and any wider
-    column.
+    """Return whether inserting a column's DEFAULT literal `constant` explicitly stores the same
+    value as the default did, whatever the session's settings and even if the column is later
+    widened.
     """
     if constant == "NULL":
         return True
@@ -221,8 +229,9 @@ def _read_string_literal(reader: StatementReader) -> str | None:
 
 
 def _read_default_constant(reader: StatementReader) -> str | None:
-    """Read a default value, and return it as an ASCII literal without escapes, or None if
-    impossible.
+    """Parse the value after a column's DEFAULT keyword, and return the value as an ASCII SQL
+    literal without escapes. Returns None if the value is not a constant that can be written that
+    way.
     """
     if reader.take("("):
         # With ANSI_QUOTES, double quotes enclose a column name.
@@ -236,7 +245,8 @@ def _read_default_constant(reader: StatementReader) -> str | None:
     start = reader.index
     introducer = reader.take(*_CHARSET_INTRODUCERS)
     if (text := _read_string_literal(reader)) is not None:
-        # The text was decoded in the client's character set, which an introducer overrides.
+        # Give up if the string's bytes are uncertain. The statement was decoded in the client's
+        # character set, but an introducer such as `_latin1` gives non-ASCII bytes another meaning.
         if "\ufffd" in text or (introducer and not text.isascii()):
             return None
         return (

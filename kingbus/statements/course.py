@@ -12,7 +12,9 @@ from kingbus.texts import escape_and_truncate
 
 @dataclass(frozen=True)
 class Step:
-    """One DDL statement in a schema history. `point` is the number of statements before it."""
+    """One DDL statement from the binlog. `point` is the number of DDL statements that came before
+    this statement, and `label` identifies the statement in messages, for example by its GTID.
+    """
 
     point: int
     label: str
@@ -26,8 +28,8 @@ class Step:
         return alteration_of(self.statement)
 
     def doubt(self, reason: str) -> str:
-        """Build the part of an error message that says that this DDL statement altered a table, and
-        why that matters. The text is meant to follow the table's name.
+        """Format the phrase "was altered since, by STATEMENT (reason)" for this DDL statement. An
+        error message puts the phrase after the table's name.
         """
         how = "may have been" if self.statement.is_unreadable else "was"
         return f"{how} altered since, by {self} ({reason})"
@@ -52,12 +54,13 @@ class ColumnHistory:
 def trace_column_changes(
     steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
 ) -> list[ColumnHistory]:
-    """Follow columns through these steps, and return them in table order, with dropped columns
-    last.
+    """Track a table's columns through the DDL statements `steps`, and return each column's history,
+    in table order with dropped columns last.
 
-    Without the `names` of the columns at the start, the result has only the columns that the steps
-    change, in no particular order. In that case, `guesses` says for each undecidable IF [NOT]
-    EXISTS clause whether it applied. By default, all did.
+    `names` are the table's columns before the first statement. Without `names`, the result has only
+    the columns that the statements change, in no particular order. It can then be unknown whether
+    an IF [NOT] EXISTS clause took effect: `guesses` answers that for each such clause, and by
+    default all took effect.
     """
     columns, dropped = [ColumnHistory(name, name) for name in names or ()], list[ColumnHistory]()
     seen, guess = set[str](), iter(guesses)
@@ -110,8 +113,10 @@ def _effective_column_changes(
 
 
 def final_column_specs(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
-    """Return the final definitions of the columns that these steps define, under their final
-    names.
+    """Return the name and definition that each column has after all the DDL statements `steps`.
+    Columns that none of the statements defines are left out.
+
+    `is_whole` says that the statements begin with a CREATE TABLE that lists all columns.
     """
     charsets, charset = {}, ""
     for step in steps:
@@ -158,8 +163,8 @@ class SchemaHistory:
     these shadow tables count as part of the table's own history.
     """
     namesakes: tuple[tuple[Step, Table], ...] = ()
-    """The other tables that took one of this table's former names, each with its name at the
-    end.
+    """The other tables that took over a name that this table had before. Each item has the DDL
+    statement that reused the name, and the other table's name at the end of the history.
     """
     steps: tuple[Step, ...] = ()
     doubts: tuple[str, ...] = ()

@@ -42,11 +42,15 @@ class _TableLifetime:
     steps: list[Step] = field(default_factory=list)
     created: Step | None = None
     presumed: Step | None = None
-    """A CREATE TABLE IF NOT EXISTS that is the first mention of the table in a new schema."""
+    """A CREATE TABLE IF NOT EXISTS that presumably created the table, because the schema was newly
+    created and no earlier statement mentioned the table.
+    """
     model: "_TableLifetime | None" = None
     mirrors: "list[_TableLifetime]" = field(default_factory=list)
     successor: "tuple[Step, _TableLifetime] | None" = None
-    """The swap of an online schema change, and the shadow table that replaced this table."""
+    """If an online schema change replaced this table: the RENAME statement that swapped the tables,
+    and the shadow table that took this table's name.
+    """
     predecessor: "tuple[Step, _TableLifetime] | None" = None
     rivals: "list[tuple[Step, _TableLifetime]]" = field(default_factory=list)
     """The other tables that took one of this table's former names."""
@@ -71,7 +75,9 @@ def is_shadow_name(shadow: Table, table: Table) -> bool:
 
 
 class TableHistory:
-    """The history of all tables in a stretch of the log. It must be given all DDL, in order."""
+    """Tracks how all tables were created, altered, renamed and dropped in a range of the binlog.
+    The caller must pass every DDL statement to `add`, in binlog order.
+    """
 
     def __init__(self, *, ignores_case: bool = False) -> None:
         self.now = 0
@@ -83,8 +89,6 @@ class TableHistory:
         # This set holds the indexes of the DDL statements that may refer to a temporary table.
         self._ambiguous: set[int] = set()
         self._new_schemas: set[str] = set()
-
-    # -- statements -------------------------------------------------------------------------
 
     def add(self, statement: Statement, label: str = "") -> None:
         """Record the next statement.
@@ -198,13 +202,13 @@ class TableHistory:
         return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
     def _get_or_assume_table(self, table: Table, step: Step) -> _TableLifetime:
-        """Return the table that a statement names, even if its creation was not logged."""
+        """Return the history of the table that currently has this name. If the binlog has shown no
+        such table, assume that the table exists, and start a history for it.
+        """
         life = self._table_named(table, self.now)
         return life or self._name(
             _TableLifetime(), table, min(self._holders[table][-1][0], step.point + 1)
         )
-
-    # -- questions --------------------------------------------------------------------------
 
     def _find_table_at_position(self, table: Table, point: int) -> _TableLifetime | None:
         """Look up the table that had this name after the first `point` DDL statements.
@@ -234,14 +238,18 @@ class TableHistory:
         return life.name_at(point) if life else None
 
     def names(self, table: Table) -> set[Table]:
-        """Return all names of the tables that ever had this name, except the names of shadow
-        tables.
+        """Return every name that a table called `table` has had across renames, considering all
+        tables that were ever called so. The temporary names that online schema changes use are left
+        out.
         """
         return {name for name, _, _ in self.spans(table)} | {self._key(table)}
 
     def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
-        """List all names of the tables that ever had this name, each with the positions in the DDL
-        history at which the name began and ceased to apply.
+        """List every name that a table called `table` has had across renames, as (name, start,
+        end).
+
+        `start` and `end` count DDL statements, and say when the name began and ceased to apply.
+        `end` is None if the name still applies.
         """
         lives = [life for _, life in self._holders.get(self._key(table), ()) if life]
         found: list[tuple[Table, int, int | None]] = []
@@ -362,8 +370,10 @@ class TableHistory:
         )
 
     def _make_unlogged_table_history(self, table: Table, since: int) -> _TableLifetime:
-        """Build the history of a table that the caller has seen, although the DDL says it did not
-        exist.
+        """Build a history for a table that the caller has seen in the binlog after `since` DDL
+        statements, although according to those statements no such table existed.
+
+        The table is assumed to exist until another table takes its name.
         """
         life = _TableLifetime(names=[(since, table)])
         for point, other in self._holders.get(table, ()):
@@ -376,8 +386,8 @@ class TableHistory:
     def _column_specs_at_position(
         self, life: _TableLifetime, point: int
     ) -> tuple[list[ColumnSpec], bool]:
-        """Return the columns that DDL before `point` defines, and whether the list is complete and
-        ordered.
+        """Return a table's column definitions as far as the first `point` DDL statements reveal
+        them, and whether these are all of the table's columns in their real order.
         """
         steps, end = life.between(0, point), point
         while life.created and life.model:
@@ -397,8 +407,11 @@ class TableHistory:
         return final_column_specs(seen, is_whole=is_whole), is_whole
 
     def _may_be_table_copy(self, rival: _TableLifetime, life: _TableLifetime, point: int) -> bool:
-        """Tell whether `rival` was created LIKE the table, or after it and with most of its
-        columns.
+        """Return whether the table `rival`, which took over the name of the table `life`, may be a
+        copy of that table.
+
+        That is assumed if `rival` was created LIKE the table, or was created later and has most of
+        the table's columns.
         """
         if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
             return True
@@ -413,10 +426,11 @@ class TableHistory:
     def _has_same_initial_columns(
         self, life: _TableLifetime, copy: _TableLifetime, created: Step
     ) -> bool:
-        """Tell whether a shadow table whose CREATE TABLE lists its columns began with the table's
-        columns.
+        """Return whether the shadow table of an online schema change was created with the same
+        columns as the original table.
 
-        The column types are checked later, against the table maps.
+        This is for a shadow table whose CREATE TABLE lists its columns instead of using LIKE. The
+        column types are checked later, against the binlog's TABLE_MAP events.
         """
         own, is_whole = self._column_specs_at_position(life, created.point)
         copied = {
@@ -426,8 +440,9 @@ class TableHistory:
             return False
         if is_whole:
             return [each.name.lower() for each in own] == list(copied)
-        # Accept the copy only if it was created from SHOW CREATE TABLE, or is filled by triggers,
-        # and was then altered. Tools work that way, whereas people edit the definition directly.
+        # The original table's full definition is unknown, so trust the shadow table only if it
+        # looks like a tool's work: created from SHOW CREATE TABLE output or filled by triggers, and
+        # altered afterwards. A person would instead edit the CREATE TABLE directly.
         early = [
             each for each in copy.steps if not self._is_used_by_application(copy, each.point + 1)
         ]
@@ -435,8 +450,9 @@ class TableHistory:
         return is_shown and any(each.statement.verb == "ALTER" for each in early)
 
     def _why_copy_may_differ(self, life: _TableLifetime, copy: _TableLifetime, swap: Step) -> str:
-        """Return why the shadow table may differ from the table beyond its ALTER TABLE, or "" if it
-        cannot.
+        """Check whether an online schema change can be trusted to have copied the table's rows
+        faithfully into its shadow table, apart from the logged ALTER TABLE. Returns the reason for
+        doubt, or "" if there is none.
         """
         shadow, table = copy.name_at(swap.point), copy.name_at(swap.point + 1)
         if copy.created is None or not shadow or not table:
@@ -477,8 +493,9 @@ def _find_unclearly_copied_columns(steps: list[Step]) -> Iterator[str]:
         name = each.new.lower()
         if name != each.old.lower() and name in left:
             yield each.new
-        # Report an added column whose default changed, because each row gets the default that
-        # applies when the row is copied.
+        # Report a column that was added to the shadow table and whose default then changed. Each
+        # row got the default of the moment when the row was copied, so the column's values are
+        # unknown.
         elif name and not each.old:
             defaults = {(spec.default, spec.is_nullable) for _, spec in each.specs}
             if len(defaults) > 1 or any(name in step.alteration.defaults for step in steps):

@@ -45,8 +45,9 @@ _PROGRAM_OPTIONS: Final = frozenset(
 )
 _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
 _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
-"""The database options that can also be a database's name. A name is followed by an option, not a
-value.
+"""The options of ALTER DATABASE that are not reserved words, and so can also be the database's
+name. Such a word is the name if another option follows, as in `ALTER DATABASE comment CHARSET
+utf8`.
 """
 _INDEX_KEYWORDS: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
 _KEYWORDS_ENDING_TABLE_LIST: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
@@ -85,10 +86,11 @@ class Effect(IntEnum):
 
 
 class Parser:
-    """Parses one statement into the attributes that `Statement` describes.
+    """Parses one SQL statement from the binlog to find its verb, the kind of object, and the tables
+    that the statement changes.
 
-    Any method may raise RefusedStatementError. The attributes then keep what was found up to that
-    point.
+    The results are stored in attributes, which `Statement` describes. Any method may raise
+    RefusedStatementError; the attributes then keep what was found until the error.
     """
 
     def __init__(self, reader: StatementReader) -> None:
@@ -143,8 +145,6 @@ class Parser:
             self.label = reader.text(start, reader.index).decode(errors="replace")
         return Effect.NONE if verb in _NON_MODIFYING_VERBS else Effect.UNREADABLE
 
-    # -- tokens -----------------------------------------------------------------------------
-
     def _advance(self) -> str:
         """Consume the next token, and return its upper-case keyword or punctuation mark. After `@`,
         also skip the variable or host name.
@@ -178,8 +178,6 @@ class Parser:
         self.names.append(self._reader.name(database))
         return self.names[-1]
 
-    # -- verbs ------------------------------------------------------------------------------
-
     def _read_verb(self) -> str:
         """Read the statement's verb, skipping wrappers such as SET STATEMENT, EXPLAIN and WITH."""
         reader = self._reader
@@ -189,7 +187,8 @@ class Parser:
             # The verb is "?" if the statement starts with a quoted name or a value.
             self.verb = self._advance() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
-            # These verbs are logged only if they run the statement that they measure.
+            # ANALYZE and EXPLAIN appear in the binlog only if they really ran the statement that
+            # they measure, so continue with that inner statement's verb.
             reader.take("ANALYZE")
             if reader.take_all("FORMAT", "="):
                 reader.advance()
@@ -202,8 +201,6 @@ class Parser:
                 found = self._skip_to_keyword(_DML_VERBS | {","})
             self.verb = found or self.verb
         return self.verb
-
-    # -- changes of rows --------------------------------------------------------------------
 
     def _read_delete_up_to_from(self) -> bool:
         """Consume a DELETE through its FROM, and return whether it names no tables before the
@@ -280,7 +277,8 @@ class Parser:
         """
         reader, names = self._reader, list[Name]()
         is_dml = reader.key() in _DML_VERBS
-        # In DDL, the first TABLE introduces the statement's own table, which is not a source.
+        # In DDL, the first TABLE keyword introduces the table being defined. Only a later TABLE
+        # keyword introduces a table that the statement reads.
         has_own_table = is_dml
         in_list, is_next = [False], False
         while reader.has_more_tokens and not (is_dml and not may_nest and reader.key() == "VALUES"):
@@ -303,8 +301,6 @@ class Parser:
                 if key == "TABLE":
                     is_next, has_own_table = has_own_table, True
         return names
-
-    # -- definitions ------------------------------------------------------------------------
 
     def _parse_ddl_statement(self) -> Effect:
         verb, what, options = self.verb, self._read_object_kind(), self.options

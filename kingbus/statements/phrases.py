@@ -13,7 +13,10 @@ from kingbus.statements.reader import without_comments
 from kingbus.statements.statement import Statement, Table, read_statement
 
 COMPARED_CHARS_MAX: Final = 256 << 10
-"""How many characters of a statement are normalized. Beyond them, only literal text is found."""
+"""When the binlog is searched for a phrase, case, quotes, spacing and comments are normalized in
+only this many characters of each statement. In the rest of a longer statement, the phrase must
+occur literally.
+"""
 
 _SQL_WORD_PATTERN: Final = re.compile(r"[\w$]+")
 _DEFINER_CLAUSE_REGEX: Final = (
@@ -36,7 +39,8 @@ _NORMALIZATION_RULES: Final = tuple(
         (_DEFINER_CLAUSE_REGEX, r"\1 "),
     )
 )
-"""The replacements that normalize a statement, in order. The result has spaces only between
+"""The regex replacements that make differently spelled SQL statements comparable, applied in this
+order. They remove quotes, optional words such as IF EXISTS, and all spaces except those between
 words.
 """
 _REWRITTEN_WORDS: Final = frozenset({"table", "tables", "database", "schema"})
@@ -54,14 +58,16 @@ class SearchPhrase:
         self._literal = text.casefold()
         self._plain = _normalize_sql_text(self._literal)
         self._patterns: dict[str, re.Pattern[str]] = {}
-        # A quoted name must match a whole word.
+        # If the search phrase begins or ends with a quote or a space, require a word boundary
+        # there, so that 'user' does not match `users`.
         self._before = r"(?<![\w$])" if text.startswith((*_QUOTE_CHARACTERS, " ")) else ""
         self._after = r"(?![\w$])" if text.endswith((*_QUOTE_CHARACTERS, " ", ";")) else ""
         typed = read_statement(text, "")
         self._drop = _dropped_object_kind(typed)
         self._dropped = typed.tables if self._drop else ()
-        # Schema names are not required words, because the log may omit them. They may contain
-        # hyphens.
+        # Collect the words that every matching statement must contain. Leave out schema names
+        # (which may contain hyphens), because the logged statement may name a table without its
+        # schema.
         needed = "drop" if self._dropped else re.sub(r"(?<![\w$-])[\w$-]++\.", " ", self._plain)
         words = set(_SQL_WORD_PATTERN.findall(needed)) & set(
             _SQL_WORD_PATTERN.findall(text.lower())

@@ -37,7 +37,9 @@ def may_write(body: str | None) -> bool:
     """
     if not body or _SEQUENCE_USE_PATTERN.search(body):
         return True
-    # MySQL shows strings without their escapes, so text that looks like a string may be code.
+    # `information_schema` shows a stored program's strings without their escapes, so code can look
+    # like part of a string. To be safe, also scan the body with its quotes and comment marks
+    # masked.
     texts = (
         [body]
         if _STRING_QUOTE_CHARACTERS.isdisjoint(body)
@@ -61,7 +63,9 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
     if not body or _SEQUENCE_USE_PATTERN.search(body):
         return None
     code = without_comments(body)
-    # In a string that is shown without its escapes, what looks like a comment may hide code.
+    # Give up if removing the comments also removed a keyword such as UPDATE. `information_schema`
+    # shows strings without their escapes, so a `#` inside a string can make real code look like a
+    # comment.
     if not _STRING_QUOTE_CHARACTERS.isdisjoint(body) and len(
         _DML_KEYWORD_PATTERN.findall(code)
     ) < len(_DML_KEYWORD_PATTERN.findall(body)):
@@ -72,7 +76,9 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
         head = piece[: starts[0]] if starts else piece
         if len(starts) > _DML_KEYWORDS_MAX or (head and may_write(head)):
             return None
-        for start in starts:  # Try every match, because the first may be a word inside a string.
+        # Parse from every INSERT, UPDATE, DELETE or REPLACE keyword, because the first such word
+        # may be inside a string.
+        for start in starts:
             statement = read_statement(piece[start:], schema)
             reach = reach_of(statement)
             if reach.is_unknown or reach.functions:

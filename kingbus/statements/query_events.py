@@ -1,6 +1,7 @@
-"""Decodes QUERY events, and encodes them again without the names of other databases.
+"""Decodes the binlog's QUERY events, and encodes them again for replicas with a table filter, which
+must not see the names of other databases.
 
-All events in this module are without their checksum.
+All functions here take and return events without the trailing checksum.
 """
 
 import re
@@ -29,8 +30,9 @@ _GTID_FLAGS_STATUS_CODE: Final = 130
 _START_OR_ROLLBACK_ALTER: Final = 2 | 8
 _CHARSETS_BYTES: Final = 6
 _ANY_DATABASE_STATUS_VARIABLE: Final = bytes((_DATABASES, 254))
-"""The status variable that replaces a list of databases, and makes a parallel replica apply the
-statement alone.
+"""The QUERY event status variable with which MySQL says that a statement updated too many databases
+to list. It is written in place of the real list to hide database names, and makes a parallel
+replica apply the statement on its own.
 """
 _STATUS_PADDING_BYTE: Final = b"\xff"
 """An unknown status variable code, used as padding. A server stops reading status variables
@@ -140,9 +142,11 @@ class Query:
 
     @property
     def opened_databases(self) -> tuple[str, ...]:
-        """The databases that a change has used, also through triggers, views and functions.
+        """The databases that the statement accessed, including through triggers, views and
+        functions, as MySQL lists them in the QUERY event.
 
-        Empty if unknown: MariaDB has no such list, and MySQL gives up at a foreign key's parent.
+        The result is empty if that is unknown: MariaDB writes no such list, and MySQL omits the
+        list if the parent table of a foreign key is involved.
         """
         at = status_variable_offsets(self.status).get(_DATABASES)
         if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE_STATUS_VARIABLE[1:]}:
@@ -153,12 +157,12 @@ class Query:
         return tuple(name.decode(errors="surrogateescape") for name in names)
 
     def was_not_run(self, server_version: str) -> bool:
-        """Tell whether MySQL 5 logged a change without running it, as it does to empty a MEMORY
-        table.
+        """Return whether MySQL 5.6 or 5.7 generated this statement for the binlog without executing
+        it, like the DELETE that empties a MEMORY table after a restart.
 
-        For every change that it runs, MySQL 5 logs a list of databases somewhere after the
-        character sets. The raw bytes are searched, because an unknown status variable would hide
-        that list.
+        For every DML statement that it really executes, MySQL 5 logs a list of databases in a
+        status variable somewhere after the character sets. The raw bytes are searched for that
+        list, because parsing would stop at an unknown status variable.
         """
         if parse_server_version(server_version).series not in {(5, 6), (5, 7)}:
             return False
@@ -170,8 +174,9 @@ class Query:
         return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
 
     def as_frame(self, *, pads: bool) -> bytes:
-        """Encode the event without any database or account name. With `pads`, it keeps its
-        length.
+        """Encode this QUERY event again without its default database, its list of updated databases
+        and its invoker account. With `pads`, the event is padded to its original length, so that
+        binlog positions stay valid.
         """
         status = _replace_status_variable(
             _replace_status_variable(self.status, _DATABASES, b""), _INVOKER, b""
@@ -179,9 +184,11 @@ class Query:
         return self._encode_query_event(status, b"", self.stored_text, pads=pads)
 
     def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
-        """Encode the event with this `database` and, unless it is None, a new `text`.
+        """Encode this QUERY event again with `database` as its default database and, unless `text`
+        is None, with a new statement text.
 
-        With `pads`, the event is padded so that it does not get shorter.
+        The list of updated databases and the invoker account are hidden. With `pads`, the event is
+        padded so that it does not get shorter.
         """
         if text is None:
             text = self.stored_text

@@ -25,12 +25,14 @@ from kingbus.statements.reader import (
 from kingbus.statements.statement import Statement, Table, parse
 
 _UP_TO_LAST_CALL_OR_QUERY: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
-"""Matches up to the last possible start of a call or subquery, so most rows of a long INSERT are
-not tokenized.
+"""Matches a SQL statement up to the last place where a function call or a subquery could begin.
+Only that part needs tokenizing, which skips most rows of a long multi-row INSERT.
 """
 _IDENTIFIER_TOKEN_KINDS: Final = frozenset({"word", "name", "quoted"})
 _TOKENS_BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
-"""The tokens after which a name with a parenthesis is a type, or an alias with its columns."""
+"""The SQL tokens after which `name(...)` is not a function call, but a type, as in `CAST(x AS
+CHAR(5))`, or an alias with a column list, as in `WITH t(a, b)`.
+"""
 _NO_TOKEN: Final = Token("", "", 0, 0)
 
 
@@ -49,8 +51,10 @@ class ReferencedObjects:
 
 
 def reach_of(statement: Statement) -> ReferencedObjects:
-    """Find what a statement reads and calls. The result is empty if the statement computes no
-    rows.
+    """Find the tables and views that a SQL statement reads, and the stored functions that the
+    statement may call.
+
+    Only DML statements and CREATE TABLE are examined; for other statements nothing is listed.
     """
     reach = ReferencedObjects(is_unknown=statement.has_unknown_tables)
     is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")

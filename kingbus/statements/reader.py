@@ -21,7 +21,9 @@ NO_BACKSLASH_ESCAPES: Final = 1 << 20
 UTF8: Final = 45
 
 TOKENS_MAX: Final = 150_000
-"""The most tokens that a reader keeps. To go back further, it tokenizes the text again."""
+"""The maximum number of SQL tokens that a `StatementReader` keeps in memory. To return to an
+earlier token, the reader tokenizes the statement again from the start.
+"""
 _SERVER_GENERATED_PREFIXES: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
 
 _GBK_CHARACTER_PATTERN: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
@@ -37,8 +39,9 @@ _TWO_BYTE_PATTERNS_BY_CHARSET: Final = {
 backslash or backtick.
 """
 
-# A source that skips a versioned comment logs it with a space in place of the "!". All other
-# versioned comments were therefore executed.
+# This regex splits a logged SQL statement into tokens. The content of a versioned comment such as
+# `/*!80000 ... */` counts as code, because a source that skips such a comment logs it with a space
+# in place of the "!".
 _SQL_TOKEN_REGEX: Final = r"""
     \s*+ (?:
     (?P<unsure> /\*M?[ ]\d{5} (?:(?!\*/).)*? /\* )      # skipped comments nest, others do not
@@ -56,10 +59,10 @@ _SQL_TOKEN_REGEX: Final = r"""
 
 
 class RefusedStatementError(KingbusError):
-    """The error for a logged statement that cannot be parsed or filtered safely, so that a relay
-    user who is limited to some tables can neither receive it nor skip it.
+    """Raised for a binlog statement that kingbus cannot parse or filter safely. A replica whose
+    user is limited to some tables can then neither be sent the statement nor skip it.
 
-    The message reveals nothing about tables outside the filter.
+    The error's message reveals nothing about tables outside the user's filter.
     """
 
 
@@ -75,7 +78,9 @@ class Dialect:
     charset: int
     is_mariadb: bool = True
     reads_bodies: bool = False
-    """Whether to read on after a semicolon, as in the body of a stored program."""
+    """Whether the text may continue after a semicolon, as the body of a stored program does.
+    Otherwise any token after a semicolon is an error.
+    """
 
 
 class Token(NamedTuple):
@@ -177,7 +182,10 @@ def possible_dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
 
 
 def logged_dialects(text: bytes, sql_mode: int, charset: int) -> Iterator[Dialect]:
-    """Yield the possible dialects of an event's undecoded text. `charset` is 0 if it is unknown."""
+    """Yield each combination of `sql_mode`, character set and server flavor with which the raw
+    statement text of a QUERY event may have to be tokenized. `charset` is the client's collation
+    id, or 0 if that is unknown.
+    """
     stated = Dialect(
         sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY_COLLATION_ID} else charset
     )
@@ -197,7 +205,9 @@ def _may_set_sql_mode(text: bytes, dialect: Dialect) -> bool:
 
 
 def without_comments(text: str) -> str:
-    """Replace each comment that servers do not run by a space. The text may be cut off."""
+    """Return a SQL statement with each comment replaced by a space. Versioned comments such as
+    `/*!80000 ... */` stay, because servers execute them. The statement may be truncated.
+    """
     data, pieces, position = text.encode(errors="replace"), [], 0
     for found in _token_pattern(0, is_mariadb=True).finditer(data):
         kind = found.lastgroup or ""

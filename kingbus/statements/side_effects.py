@@ -8,14 +8,19 @@ from kingbus.statements.reader import Name
 from kingbus.statements.statement import ALL_TABLES, Statement
 
 VIEWS_AND_TRIGGERS_MAX: Final = 100_000
-"""The most views and triggers to remember. With more, every table counts as having a trigger."""
+"""The maximum number of views and triggers from the binlog that are remembered. Once this limit is
+reached, every table is assumed to have a trigger, which is the safe assumption.
+"""
 VIEW_AND_TRIGGER_KEYWORDS: Final = (b"trigger", b"view", b"rename", b"drop")
-"""The keywords of which every statement that creates, renames or drops a view or trigger contains
-at least one. Only statements with the first two keywords can create such an object.
+"""Every statement that creates, renames or drops a view or a trigger contains at least one of these
+keywords, so other statements need not be parsed. Creating a view or trigger needs one of the first
+two keywords.
 """
 
 _VIEW_PLACEHOLDER_NAME: Final = ""
-"""The placeholder trigger name that marks a name as a view."""
+"""Views are stored in the same set as triggers. This empty trigger name marks an entry as a
+view.
+"""
 
 
 class SideEffects:
@@ -27,15 +32,15 @@ class SideEffects:
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str], set[tuple[str, str, str]]] = {}
-        """Maps each case-folded table name to entries of the schema and table as written, and a
-        trigger name.
+        """The known views and triggers. Each case-folded (schema, table) maps to a set of (schema,
+        table, trigger name), in their original spelling.
         """
         self._count = 0
 
     @property
     def words(self) -> tuple[bytes, ...]:
-        """The keywords that a statement must contain to affect the known views and triggers. As
-        long as none is known, RENAME and DROP do not matter.
+        """The keywords of which a statement must contain at least one to create, rename or drop a
+        view or trigger. RENAME and DROP are left out while no view or trigger is known.
         """
         return VIEW_AND_TRIGGER_KEYWORDS if self._known else VIEW_AND_TRIGGER_KEYWORDS[:2]
 

@@ -48,7 +48,9 @@ _CHANGE_KINDS_BY_VERB: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table's full name; `name` may be ALL_TABLES."""
+    """The schema and name of a table. A `name` of `ALL_TABLES` ("*") stands for every table in the
+    schema.
+    """
 
     schema: str
     name: str
@@ -80,7 +82,9 @@ class Statement:
     XA.
     """
     options: frozenset[str]
-    """Words such as TEMPORARY and REPLACE before the object, and EXISTS for a condition."""
+    """The modifier keywords of a DDL statement, such as TEMPORARY, UNIQUE or the REPLACE of OR
+    REPLACE. The set contains EXISTS if the statement has IF EXISTS or IF NOT EXISTS.
+    """
     effect: Effect
     names: tuple[Name, ...]
     """The tables that the statement changes, in the order and spelling of its text."""
@@ -161,8 +165,9 @@ def statement_of(event: bytes) -> Statement:
     head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
         data = decompress_mariadb_data(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
-    # `sql_mode` determines the meaning of backslashes and brackets, and for DDL the columns' types
-    # and defaults.
+    # Decode the event's `sql_mode` only where it matters. The mode changes how backslashes and
+    # brackets are tokenized; for DDL, where it also affects column types and defaults, it is
+    # decoded below.
     sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
     text, schema = (
         charsets.decode_for_display(data, head.collation),
@@ -211,7 +216,9 @@ def parse(reader: StatementReader, *, text: str = "") -> Statement:
 
 
 def _merge_parses(one: Statement, other: Statement) -> Statement:
-    """Combine two possible parses of a text into a statement that has the effects of both."""
+    """Merge two parses of the same SQL text under different `sql_mode` or server flavor
+    assumptions. To be safe, the result has the tables of both parses and the stronger effect.
+    """
     is_alike = other.verb in {one.verb, ""}
     return replace(
         one,
@@ -224,8 +231,9 @@ def _merge_parses(one: Statement, other: Statement) -> Statement:
 def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
     """Return those of the case-folded table `names` that a statement may read, in any schema."""
     folded = text.casefold()
-    # A substring test avoids tokenizing most statements. It cannot rule out a name with a quote,
-    # which is written twice.
+    # Drop the table names that do not occur in the statement's text, which avoids tokenizing most
+    # statements. Keep any name that contains a quote character, because SQL doubles that character
+    # and a substring test would miss the name.
     names = {name for name in names if name in folded or not set(name).isdisjoint('`"]')}
     if not names or not any(word in folded for word in ("from", "join", "like", "table")):
         return set()

@@ -10,7 +10,9 @@ _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 
 @dataclass(frozen=True, slots=True)
 class ForeignKey:
-    """A foreign key in a statement. Cutting the tokens from `start` to `end` removes the key."""
+    """A foreign key clause in a CREATE TABLE or ALTER TABLE. The clause consists of the statement's
+    tokens from `start` up to `end`, so removing those tokens removes the key.
+    """
 
     parent: Name
     changes_rows: bool
@@ -23,8 +25,8 @@ class ForeignKey:
 
     @property
     def is_numbered(self) -> bool:
-        """Whether the key's name is or looks generated, and so affects the generated names of later
-        keys.
+        """Whether the foreign key is unnamed, or has a name like those that servers generate, such
+        as `orders_ibfk_1`. Such a key affects the numbers in the generated names of later keys.
         """
         return not self.name or self.name.isdigit() or b"_ibfk_" in self.name
 
@@ -34,7 +36,7 @@ class Definition:
     """The part of a CREATE TABLE or ALTER TABLE that follows the table's name."""
 
     start: int
-    """The number of the first token after the table's name."""
+    """The index, among the statement's tokens, of the first token after the table's name."""
     needs: list[Name] = field(default_factory=list)
     """The objects that must exist: the table after LIKE, and the sequences in default values."""
     merged: list[Name] = field(default_factory=list)
@@ -44,8 +46,9 @@ class Definition:
 
 
 def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
-    """Read a statement from after the table's name to its end, or to the query that fills the
-    table.
+    """Parse the rest of a CREATE TABLE or ALTER TABLE after the table's name, to find its foreign
+    keys and the other tables and sequences that it refers to. Parsing stops at a SELECT that fills
+    the table.
     """
     reader.index = table.end
     reader.skip_wait_clause()
@@ -71,8 +74,9 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
 
 def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
     if key in _SEQUENCE_FUNCTIONS:
-        # An index may also be named like a sequence function, and so may a column with an indexed
-        # prefix.
+        # A word such as NEXTVAL before a parenthesis is not always a sequence function. The word
+        # can also be an index name, as in `KEY nextval (id)`, or a column with a prefix length, as
+        # in `nextval(10)`.
         is_index = reader.key(-2) in {"KEY", "INDEX", "UNIQUE"} or reader.key(1).isdigit()
         return not is_index and bool(reader.take("("))
     return key in {"NEXT", "PREVIOUS"} and reader.take_all("VALUE", "FOR")

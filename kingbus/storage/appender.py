@@ -62,26 +62,30 @@ from kingbus.storage.zeros_ahead import SegmentZeroFiller
 __all__ = ["Appender", "Change", "encode_segment_head"]
 
 INLINE_BODY_BYTES_MAX = 4096
-"""Entry bodies up to this size are copied into the buffer that holds their headers. One buffer for
-many records costs the kernel less than two buffers for each record.
+"""The data of a Raft log entry up to this size is copied into the same write buffer as the entry's
+header. For small entries, one shared buffer is cheaper for the kernel than two buffers for each
+entry.
 """
 FOOTER_SPACE_DIVISOR = 128
-"""Before a segment is closed, the disk must have the segment's size divided by this number free.
-The space is for the segment's footer, an index that takes 16 bytes for every 128 or more entries.
+"""Before a Raft log segment file is closed, 1/128 of the segment size must be free on the disk for
+the file's footer. The footer is an index that takes 16 bytes for every 128 or more entries.
 """
 _ENTRY_OVERHEAD_MAX = (
     SYNC_MARK_RECORD_BYTES + HEADER_BYTES + ENCODING_OVERHEAD_BYTES_MAX + HARD_STATE_BYTES
 )
-"""The maximum number of bytes that writing one entry adds to the entry's own data."""
+"""The maximum number of bytes that are written along with one Raft log entry's data: a sync mark,
+the record header, the overhead of encryption, and the Raft hard state.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class Change:
-    """The effects of one write to the log, which `LogStore.publish` makes visible to readers.
+    """The effects of one write to the Raft log, which `LogStore.publish` then makes visible to
+    readers.
 
-    `segments` is the new list of segments if the list changed. `indexes` are the complete indexes
-    of segments that the write closed or began. `tail` holds the additions to the active segment's
-    index.
+    `segments` is the new list of segment files, if the list changed. `indexes` has the complete
+    offset index of each segment that the write closed or began. `tail` holds the additions to the
+    offset index of the segment being written.
     """
 
     last_index: int
@@ -96,12 +100,14 @@ class Change:
 
 
 class Appender:
-    """Writes records at the end of the active segment.
+    """Appends records to the newest segment file of the Raft log, and starts a new segment when
+    that file is full.
 
-    `load_index` returns the index of a closed segment, from disk if necessary. `may_preallocate`
-    takes the total size of the closed segments and says whether one more segment may be
-    preallocated. `at_rest` gives the compression and encryption of new entries, and `keys` contains
-    the encryption key. A segment that was begun with other such settings is not continued.
+    `load_index` returns the offset index of a closed segment, from disk if necessary.
+    `may_preallocate` takes the total size of the closed segments and says whether one more segment
+    may be preallocated. `at_rest` gives the compression and encryption of new entries, and `keys`
+    contains the encryption key. If the newest segment was begun with other such settings, a new
+    segment is started.
     """
 
     def __init__(
@@ -144,20 +150,22 @@ class Appender:
         self._previous = 0
         # The segment file that is being written has been synced to disk up to this offset.
         self._synced = 0
-        # This offset is the end of the newest sync mark (a record that says how much of the file is
-        # durable), or else of the segment's initial records.
+        # The size of the segment file when `note_idle` last marked it as fully synced, or when the
+        # file was created. If the file has not grown since, no new mark is needed.
         self._marked = 0
-        # The records of an empty segment begin here. Only a later record that does not fit starts a
-        # new segment.
+        # The file offset of the first entry in the current segment file. A record at this offset is
+        # written even if it exceeds the segment size, because a new segment would have no more
+        # room.
         self._fresh_end = 0
-        # This flag says whether the segment being written uses the current compression and
-        # encryption settings.
+        # Whether the segment file being written was begun with the current compression and
+        # encryption settings. If not, the next write starts a new segment.
         self._is_of_form = True
         self._next_ready = False
         self._taking_next = Lock()
         self._mark_fd = -1
-        # This index locates all entries of the segment being written if `_indexed_whole` is set,
-        # and otherwise only the newly added entries.
+        # The index from Raft log entries to offsets in the segment file being written. It covers
+        # the whole file if `_indexed_whole` is set, and otherwise only the entries of the current
+        # write.
         self._index = SegmentIndex(1)
         self._indexed_whole = True
         self._buffers: list[Buffer] = []
@@ -167,8 +175,6 @@ class Appender:
         # This flag says whether the current write has begun a new segment file, after which the
         # write cannot be rolled back.
         self._rolled = False
-
-    # Creating or resuming the log
 
     def create(self) -> None:
         """Create the first segment file of a new, empty Raft log."""
@@ -185,8 +191,8 @@ class Appender:
     def resume(
         self, *, fd: int, offset: int, previous: int, last_index: int, head_end: int
     ) -> None:
-        """Continue writing after the last valid record of the last segment, which must be
-        durable.
+        """Continue an existing Raft log at `offset`, just after the last valid record of its newest
+        segment file. The caller must have synced the file up to that offset.
         """
         self._open_sync_mark_file()
         self._fd = fd
@@ -209,8 +215,8 @@ class Appender:
 
     @property
     def index(self) -> SegmentIndex:
-        """The index from Raft log entries to file offsets for the segment file that was just
-        created.
+        """The index from Raft log entries to file offsets for the newest segment file. Use this
+        property only right after that file was created.
         """
         assert self._indexed_whole
         return self._index
@@ -222,8 +228,6 @@ class Appender:
         """
         return self._offset
 
-    # Writing
-
     def append(
         self,
         entries: Sequence[Entry] = (),
@@ -233,12 +237,13 @@ class Appender:
         restart: bool = False,
         sync: bool = True,
     ) -> Change:
-        """Write entries, hard state and log start in one gathered write, and sync once if `sync` is
-        set.
+        """Append entries to the Raft log, together with any new hard state (term, vote and commit
+        index) and log start.
 
-        An entry whose index is not above the last index replaces the stored entry with that index
-        and all later entries, also within `entries`. With `restart`, all entries are dropped first,
-        and the log begins again after `log_start`, which counts as committed.
+        Everything goes into one vectored write, followed by one sync if `sync` is set. An entry
+        whose index is not above the last index replaces the stored entry with that index and all
+        later entries, also within `entries`. With `restart`, all entries are dropped first, and the
+        log begins again after `log_start`, which counts as committed.
         """
         self._make_room(entries, log_start, restart=restart)
         mark = self._take_savepoint()
@@ -258,11 +263,12 @@ class Appender:
         return self._finish_change(change)
 
     def append_single_entry(self, entry: Entry, hard_state: HardState) -> tuple[int, int] | None:
-        """Append and sync one entry that continues the log and fits into the active segment.
+        """Append and sync a single Raft log entry that directly follows the last entry and fits
+        into the current segment file.
 
-        This is the fast path of `append`. Returns the offset of the entry's record and the new end
-        of the segment; the caller adds the entry to the segment's index. Returns None, with nothing
-        changed, if the write needs `append`.
+        This is the fast path of `append`. Returns the file offsets at which the entry's record
+        begins and the segment now ends; the caller adds the entry to the segment's offset index.
+        Returns None, with nothing changed, if the caller must use `append` instead.
         """
         data, checksum, start, known = entry.data, entry.checksum, self._offset, self.hard_state
         length = len(data)
@@ -338,8 +344,9 @@ class Appender:
         if restart:
             assert log_start is not None
             state = hard_state or self.hard_state
-            # The segment's head becomes durable before the entries do, so the hard state in the
-            # head must not count those entries as committed.
+            # The new segment file's initial records are synced before the entries are written. The
+            # commit index in those records must therefore not cover the entries, which a crash
+            # could still lose.
             self._replace_with_empty_log(
                 change, log_start, HardState(state.term, state.vote, log_start.index)
             )
@@ -355,13 +362,11 @@ class Appender:
             if hard_state is not None:
                 assert hard_state.term >= self.hard_state.term, (hard_state, self.hard_state)
                 self.hard_state = hard_state
-                # The hard state is written last, so that the commit index never refers to missing
-                # entries.
+                # Write the Raft hard state after the entries, so that after a crash the stored
+                # commit index never refers to an entry that is missing.
                 self._buffer_record(RecordKind.HARD_STATE, pack_hard_state(hard_state))
             self._write_buffered_records()
         return change
-
-    # Handling a full disk
 
     def _make_room(
         self, entries: Sequence[Entry], log_start: LogStart | None, *, restart: bool
@@ -370,7 +375,8 @@ class Appender:
 
         Raises NoRoomError, with the log unchanged, if it does not.
         """
-        # The savings of compression are unknown, so assume the largest overhead for each entry.
+        # Estimate the size of the write for the worst case, in which compression saves nothing and
+        # every entry has the full encoding overhead.
         around = HEADER_BYTES + (ENCODING_OVERHEAD_BYTES_MAX if self.packer is not None else 0)
         needed = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
         needed += sum(around + len(entry.data) for entry in entries)
@@ -385,8 +391,8 @@ class Appender:
             if not self._allocate_next_segment():
                 raise self._make_disk_full_error("no room for another segment")
             free = self._files.free_bytes(self._directory)
-        # The next segment is already allocated. Whatever does not fit there needs further ones.
-        # Unused space at the end of segments is ignored.
+        # One more segment file is already preallocated, so count only the further files that this
+        # write needs. The estimate ignores space that stays unused at the end of a file.
         more = max(0, needed - rest - self._segment_bytes)
         segments = -(-more // self._segment_bytes)
         if free < self._segment_bytes // FOOTER_SPACE_DIVISOR + segments * self._segment_bytes:
@@ -445,9 +451,10 @@ class Appender:
         self.last_index = log_start.index
 
     def end_segment(self) -> Change:
-        """Close the active segment and begin a new segment, which repeats the hard state.
+        """Close the Raft log's current segment file and begin a new file, which repeats Raft's
+        term, vote and commit index.
 
-        Raises the same errors as `append`.
+        Raises NoRoomError if the disk is full, and the other errors of `append`.
         """
         before, self._is_of_form = self._is_of_form, False
         try:
@@ -457,10 +464,12 @@ class Appender:
             raise
 
     def note_idle(self) -> bool:
-        """Record on disk that the whole log is durable, and return whether a new mark was written.
+        """While the Raft log is idle, record on disk that all of the log is synced. Returns whether
+        anything was written.
 
-        One sync mark follows the last record, and another is kept in a separate file. Damage to the
-        newest records is therefore recognized even if it also destroys the mark that follows them.
+        With this record, a restart can tell corruption of the newest entries from a write that a
+        crash interrupted. One sync mark is appended to the log, and a second is kept in a separate
+        file in case the corruption also destroys the first.
         """
         # Try again to preallocate the next segment file, because the disk may have free space
         # again.
@@ -510,8 +519,6 @@ class Appender:
         dropped, self.segments = self.segments[:keep], self.segments[keep:]
         return dropped
 
-    # Collecting the `Change` of one write
-
     def _begin_change(self) -> Change:
         assert self._fd >= 0, "the log is closed"
         active = self.active
@@ -542,11 +549,10 @@ class Appender:
         self._change = None
         return change
 
-    # Buffering records
-
     def _begin_write(self) -> None:
-        """Buffer the sync mark that begins every write, starting a new segment first if
-        necessary.
+        """Begin a write to the Raft log by buffering a sync mark, a record that says how much of
+        the file is already synced. Start a new segment file first if the current file is full or
+        has outdated encoding settings.
         """
         room = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
         is_full = self._offset + room > self._segment_bytes and self._offset > self._fresh_end
@@ -647,13 +653,12 @@ class Appender:
         self.last_sync_seconds = time.perf_counter() - began
         self._synced = self._start
 
-    # Closing a segment and beginning the next
-
     def _roll_over_segment(self, first_index: int) -> None:
-        """Continue in a new segment, whose first entry will have the index `first_index`.
+        """Continue the Raft log in a new segment file, whose first entry will have the index
+        `first_index`.
 
-        Every segment that begins at or after that index becomes obsolete, including the active
-        segment, because all its entries are being replaced.
+        Every existing segment that begins at or after that index becomes obsolete, even the current
+        segment, because all of its entries are being overwritten.
         """
         assert not self._small and not self._buffers, "flush first"
         self._rolled = True
@@ -773,8 +778,8 @@ class Appender:
         if self._may_preallocate(closed):
             self._allocate_next_segment()
         elif self.space_exhausted:
-            # The configured space (`reserve-data-size`) allows no further segment, so only check
-            # whether the disk itself is still full.
+            # `reserve-data-size` does not allow preallocating another segment file. So only measure
+            # the free space, to find out whether the disk is still full.
             free = self._files.free_bytes(self._directory)
             self.space_exhausted = free < self._segment_bytes
 
@@ -830,9 +835,10 @@ def _make_entry_too_large_error(index: int, length: int) -> StorageError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Savepoint:
-    """The appender's state before a write, saved so that a failed write can be rolled back.
+    """The state of the `Appender` before a write to the Raft log, saved so that the write can be
+    rolled back if the disk is full.
 
-    `packed` holds the packer's byte counters, before and after compression and encryption.
+    `packed` holds the statistics of bytes written, before and after compression and encryption.
     """
 
     offset: int

@@ -72,8 +72,8 @@ SAVING_DIVISOR_MIN: Final = 16
 is not worth decompressing the data for each reader.
 """
 CACHED_CIPHERS_MAX: Final = 64
-"""The maximum number of per-segment ciphers that are cached. Readers use fewer segments at a
-time.
+"""Each Raft log segment file is encrypted with its own derived key, and at most this many of the
+AES ciphers are cached. The limit is above the number of segments that readers use at one time.
 """
 
 ENCODING_OVERHEAD_BYTES_MAX: Final = 36
@@ -136,12 +136,13 @@ PLAIN_LOG_ENCODING: Final = LogEncodingSettings()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEncodingStatus:
-    """A log's compression and encryption settings, with statistics since the process started.
+    """The Raft log's compression and encryption settings, with statistics since the process
+    started.
 
     `data_bytes` is the size of the written entries before compression and encryption,
-    `stored_bytes` their size afterwards, and `seconds` the processor time spent; all three are 0 if
-    both features are off. `transformed_segments` counts the segments that may contain compressed or
-    encrypted entries, and `sealed_segments` those that may contain encrypted entries.
+    `stored_bytes` their size afterwards, and `seconds` the CPU time spent; all three are 0 if both
+    features are off. `transformed_segments` counts the segment files that may contain compressed or
+    encrypted entries, and `sealed_segments` the files that may contain encrypted entries.
     """
 
     level: int
@@ -213,10 +214,10 @@ def _associated_data(flags: int, length: int, *, index: int, term: int, entry_ty
 
 @dataclass(frozen=True, slots=True)
 class CompressedEntryData:
-    """An entry's data after compression and before encryption, which `EntryEncoder.finish` adds if
-    `flags` has SEALED.
+    """A Raft log entry's data after compression and before encryption. `EntryEncoder.finish` then
+    encrypts the data if `flags` asks for that.
 
-    `length` and `crc` describe the original data. `body` is that data or its zstd frame.
+    `length` and `crc` describe the original data. `body` is the original data or its zstd frame.
     """
 
     flags: int
@@ -232,10 +233,12 @@ class CompressedEntryData:
 
 
 class EntryEncoder:
-    """Compresses and encrypts entries for storage. Only one thread may use a packer at a time.
+    """Compresses and encrypts Raft log entries before they are written to disk. Only one thread may
+    use an encoder at a time.
 
-    There are two steps, `pack` and `finish`, because a record's size determines its segment, and
-    the segment determines the key. `random` returns the given number of unpredictable bytes.
+    Call `pack` to compress, and then `finish` to encrypt. The steps are separate because the
+    compressed size decides which segment file takes the entry, and each file has its own key.
+    `random` returns the given number of unpredictable bytes.
     """
 
     def __init__(
@@ -250,7 +253,8 @@ class EntryEncoder:
         self.seconds = 0.0
 
     def pack(self, data: Bytes, checksum: int | None) -> CompressedEntryData | None:
-        """Compress an entry's data if that is worthwhile, and choose the flags of its record.
+        """Compress a Raft log entry's data if that saves enough space, and set the flags that say
+        whether the entry is stored compressed or encrypted.
 
         Returns None if the data is to be stored unchanged. `checksum` is the data's CRC32, if
         known.
@@ -283,8 +287,8 @@ class EntryEncoder:
         term: int,
         entry_type: int,
     ) -> tuple[bytes, int]:
-        """Encrypt the result of `pack` if required, and return the bytes to store with their
-        CRC32.
+        """Build the bytes that are stored on disk for a Raft log entry that `pack` has prepared,
+        encrypting them if encryption is on. Returns the bytes and their CRC32.
         """
         began = time.thread_time()
         flags, length = packed.flags, packed.length
@@ -302,9 +306,9 @@ class EntryEncoder:
 
 
 def read_original_length(stored: Bytes) -> int:
-    """Return an entry's original length from the first LENGTH_BYTES of its stored body.
-
-    Raises ValueError if the body is too short.
+    """Return the size that a Raft log entry's data had before compression and encryption, which is
+    stored at the start of the encoded data. Raises ValueError if `stored` is too short to contain
+    the size.
     """
     if len(stored) < LENGTH_BYTES:
         raise ValueError("too short for its format")

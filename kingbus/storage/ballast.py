@@ -14,8 +14,9 @@ from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_sp
 __all__ = ["Ballast", "ballast_bytes"]
 
 BALLAST_BYTES_MAX = 64 << 20
-"""The ballast's maximum size. It equals eight RocksDB write buffers, the most that the database
-holds in memory and merges at a time.
+"""The maximum size of the ballast file, which is deleted to give RocksDB space when the disk is
+full. The size equals eight RocksDB write buffers, the most that RocksDB holds in memory and merges
+at a time.
 """
 BALLAST_BYTES_MIN = 8 << 20
 SEGMENT_TO_BALLAST_RATIO = 4

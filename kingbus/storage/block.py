@@ -51,8 +51,9 @@ __all__ = [
 ]
 
 HeadLengthFunction = Callable[[bytes], int]
-"""A function that takes a normal entry's data and returns the length of its head, the leading part
-that a block stores apart from the rest (the tail).
+"""A function that takes a Raft log entry's data and returns the length of its leading metadata (the
+head). When entries are compacted into a block, the heads are stored apart from the payloads that
+follow them (the tails).
 """
 
 HEADS_ZSTD_LEVEL: Final = 1
@@ -92,9 +93,11 @@ def pack_block(
     cipher: AESGCM | None,
     nonce: bytes,
 ) -> tuple[BlockRange, bytes, int]:
-    """Encode consecutive entries as one block, and return its `BlockRange`, body and record flags.
+    """Encode consecutive Raft log entries as one compact block, encrypted if `cipher` is given.
 
-    A `level` of 0 leaves the entries' tails uncompressed.
+    Returns the range of entries, the block's bytes, and the flags that say whether the block is
+    compressed or encrypted. The entries' metadata is always compressed; their payloads are
+    compressed with the zstd `level`, unless that is 0.
     """
     one = entries[0]
     place = BlockRange(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
@@ -124,10 +127,11 @@ def pack_block(
 def _compress_heads(
     heads: Sequence[bytes], lengths: Int64Array, compress: Callable[[bytes], bytes]
 ) -> tuple[bytes, int]:
-    """Compress the entries' heads both concatenated and column by column, and keep the smaller
-    result.
+    """Compress the leading metadata (heads) of the Raft log entries in one block, in whichever of
+    two layouts is smaller.
 
-    Returns the zstd frame and the width of the table, which is 0 for concatenated heads.
+    The heads are either concatenated, or arranged as the rows of a table that is stored column by
+    column. Returns the zstd frame and the table's width, which is 0 for concatenated heads.
     """
     frame, width = compress(b"".join(heads)), int(lengths.max())
     if not _heads_fit_table(width, lengths):
@@ -138,10 +142,11 @@ def _compress_heads(
 
 
 def _heads_fit_table(width: int, lengths: Int64Array) -> bool:
-    """Return whether the entries' leading parts (heads) can be stored as rows of a table that is
-    `width` bytes wide.
+    """Return whether byte strings with these `lengths` can be stored as the zero-padded rows of a
+    table that is `width` bytes wide.
 
-    The longest head must have exactly that width, and padding must take at most half of the table.
+    The longest string must have exactly that width, and the padding must take at most half of the
+    table.
     """
     return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
 
@@ -158,8 +163,8 @@ def read_block_entry_count(body: Bytes) -> int:
 
 
 def tails_offset(body: Bytes) -> int:
-    """Return the offset at which the entries' payloads (tails) begin in an unencrypted block of
-    Raft log entries.
+    """Return the offset at which the payloads of the Raft log entries begin in an unencrypted
+    block, after the entries' metadata.
 
     `body` needs to hold only the first `BLOCK_PREFIX_BYTES` of the block.
     """
@@ -222,8 +227,8 @@ class Block:
 
     @cached_property
     def _heads(self) -> tuple[bytes, Int64Array]:
-        """The decompressed leading parts (heads) of all Raft log entries in the block, and the
-        offset at which each head begins.
+        """The decompressed leading metadata of all Raft log entries in the block, and the offset at
+        which each entry's metadata begins.
         """
         lengths, width, count = self._head_lengths, self._width, self.place.count
         if not width:
@@ -251,9 +256,10 @@ class Block:
         )
 
     def tails(self, indexes: Int64Array, lengths: Int64Array) -> Bytes | None:
-        """Return the last `lengths` bytes of each entry in `indexes`, concatenated.
+        """Return the last `lengths[i]` bytes of each Raft log entry `indexes[i]` in this block,
+        concatenated, without decompressing the entries' metadata.
 
-        Returns None if an entry's tail is shorter than the requested length.
+        Returns None if an entry's payload is shorter than the requested length.
         """
         at = indexes - self.place.first
         if (lengths > self._tail_lengths[at]).any():

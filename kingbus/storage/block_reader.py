@@ -1,7 +1,9 @@
-"""Reads the blocks of packed segments, and caches the most recently decoded blocks.
+"""Reads blocks of entries from the Raft log's compacted (packed) segment files, and caches the most
+recently decoded blocks.
 
-A block is read and verified at every use, so that a scrub checks the disk and not the cache. The
-cache only saves decryption and decompression. This module must not depend on the order of segments.
+A block is read from disk and its checksum verified at every use, so that a background integrity
+check tests the disk and not the cache. The cache only saves decryption and decompression. This
+module must not depend on the order of segments.
 """
 
 from collections import OrderedDict
@@ -43,10 +45,11 @@ large entry, which no reader asks for twice.
 def read_block(
     files: FileSystem, fd: int, path: Path, run: EntryRunLocation
 ) -> tuple[BlockRange, bytes, int, int]:
-    """Read and verify the BLOCK record at `run`, and return its `BlockRange`, body, flags and
-    checksum.
+    """Read one block of Raft log entries from a compacted segment file, at the location `run`, and
+    verify its checksums.
 
-    Raises CorruptRecordError if the record is damaged or holds other entries than `run` says.
+    Returns the block's range of entries, its undecoded body, its flags and its header's checksum.
+    Raises CorruptRecordError if the block is damaged or holds other entries than `run` says.
     """
     head = files.pread(fd, HEADER_BYTES, run.offset)
     if len(head) < HEADER_BYTES:
@@ -75,11 +78,11 @@ def read_block(
 def read_plain_tails(
     files: FileSystem, fd: int, run: EntryRunLocation, size: int, *, last: bool
 ) -> bytes:
-    """Read the first `size` bytes of a block's entry tails, or the last `size` bytes if `last` is
-    set.
+    """Read the first `size` bytes of the entry payloads in a block of Raft log entries, or the last
+    `size` bytes if `last` is set.
 
-    The block must be neither encrypted nor compressed. Nothing is verified, so the result may be
-    wrong or too short.
+    The block must be neither encrypted nor compressed. No checksum is verified, so the result may
+    be wrong or too short.
     """
     head = files.pread(fd, HEADER_BYTES + BLOCK_PREFIX_BYTES, run.offset)
     if len(head) < HEADER_BYTES + BLOCK_PREFIX_BYTES:
@@ -93,8 +96,8 @@ def read_plain_tails(
 
 
 class BlockReader:
-    """Reads blocks from packed segments and caches the decoded results. This class is
-    thread-safe.
+    """Reads blocks of Raft log entries from compacted (packed) segment files, and caches the
+    decrypted and decompressed blocks. This class is thread-safe.
     """
 
     def __init__(self, files: FileSystem) -> None:
@@ -105,9 +108,11 @@ class BlockReader:
     def read(
         self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, keys: Keyring
     ) -> Block:
-        """Read, verify and decode the block at `run`.
+        """Read the block of Raft log entries at the location `run`, verify its checksum, and
+        decrypt and decompress the block.
 
-        This call blocks. Raises CorruptRecordError or SealedLogError.
+        This call blocks on disk I/O. Raises CorruptRecordError, or SealedLogError if the encryption
+        key is missing.
         """
         place, body, flags, crc = read_block(self._files, fd, path, run)
         name = header.segment_id, run.first, crc

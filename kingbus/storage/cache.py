@@ -11,18 +11,19 @@ CACHED_ENTRY_OVERHEAD_BYTES = 300
 slot.
 """
 CACHED_ENTRIES_MAX = 8192
-"""The maximum number of cached entries. The garbage collector visits each entry, which takes 2 ms
-for this many, and would take 35 ms for 64 MiB of small entries.
+"""The maximum number of Raft log entries in the memory cache. Python's garbage collector visits
+every cached entry, which pauses the process for 2 ms at this limit, and would for 35 ms with 64 MiB
+of small entries.
 """
 CACHED_APPLIED_BYTES_MAX = 36 << 20
-"""The cache keeps at most this many bytes of applied entries, a little more than a follower may lag
-behind while it counts as caught up.
+"""The memory cache keeps at most this many bytes of Raft log entries that are already applied. This
+is a little more than a Raft follower may lag behind and still count as caught up.
 """
 
 
 class EntryCache:
-    """Caches the newest consecutive entries, up to `bytes_max` and ENTRIES_MAX. It is not
-    thread-safe.
+    """Caches the newest consecutive Raft log entries in memory, limited by `bytes_max` and
+    `CACHED_ENTRIES_MAX`. This class is not thread-safe.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -70,10 +71,11 @@ class EntryCache:
             self._first += 1
 
     def trim(self, applied: int) -> None:
-        """Evict the oldest Raft log entries that are already applied, until at most
-        `CACHED_APPLIED_BYTES_MAX` of them remain.
+        """Evict the oldest already applied Raft log entries from the cache, until the applied
+        entries take at most `CACHED_APPLIED_BYTES_MAX`.
 
-        The cache needs its full size only while commits lag behind.
+        The cache's remaining capacity is meant for entries that still wait to be committed and
+        applied.
         """
         excess, held = self.bytes - CACHED_APPLIED_BYTES_MAX, self._entries
         index = self._last

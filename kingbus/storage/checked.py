@@ -11,14 +11,15 @@ from typing import Final
 __all__ = ["VerifiedEntryRanges"]
 
 VERIFIED_RANGES_MAX: Final = 1024
-"""The maximum number of index ranges. Each reader moves forward and extends one range. The entries
-of an evicted range are simply verified again.
+"""The maximum number of ranges of Raft log entries that are remembered as having verified
+checksums. A reader moves forward and so needs only one range. If a range is forgotten, its entries
+are simply verified again.
 """
 
 
 class VerifiedEntryRanges:
-    """The indexes of verified entries, as ranges. The shortest range is evicted if there are too
-    many.
+    """The set of Raft log entries whose checksums need no further verification, stored as ranges of
+    indexes. If there are too many ranges, the shortest range is forgotten.
     """
 
     def __init__(self, ranges_max: int = VERIFIED_RANGES_MAX) -> None:

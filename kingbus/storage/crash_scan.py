@@ -45,7 +45,9 @@ class TornTail:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundLog:
-    """The segments in order, the scan of the last one, and files that are not part of the log."""
+    """The files found in a Raft log's directory: the log's segments in order, the result of
+    scanning the last segment, and obsolete segment files that are no longer part of the log.
+    """
 
     segments: list[Segment]
     replay: SegmentScanner
@@ -84,7 +86,8 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
 
 
 def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
-    """Find the chain of segments in a directory, or return None if there is no segment.
+    """Find the segment files that form the Raft log in a directory, by following each segment's
+    link to its predecessor. Returns None if there is no segment.
 
     No file is changed. Raises CorruptRecordError if a segment is missing or its header is damaged,
     and NewerFormatError. Use `check_tail` to check that the last segment ends correctly.
@@ -103,8 +106,9 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
     while segment.first_index > first_needed:
         sequence = segment.header.previous_sequence
         if sequence not in paths:
-            # Check the last segment for damage first. The missing segment may have been purged, and
-            # damage could hide the record of that purge.
+            # An older segment file is missing. Check the newest segment for damage before reporting
+            # that, because the older file may have been purged, and damage could hide the record of
+            # the purge.
             _check_last_segment_tail(files, *last)
             if replay.fault:
                 raise CorruptRecordError(
@@ -141,13 +145,15 @@ def _load_segment(files: FileSystem, path: Path) -> Segment:
 def check_tail(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
 ) -> TornTail | None:
-    """Examine the bytes after the last valid record of the last segment, or return None if there
-    are none.
+    """Check the bytes after the last valid record of the Raft log's newest segment file, to tell an
+    interrupted write from corruption.
 
-    Invalid bytes after the newest sync mark are a torn tail, which was never acknowledged. Invalid
-    bytes before that mark mean that durable data was lost, and raise CorruptRecordError.
+    Invalid bytes beyond the offset that is recorded as synced come from a write that was never
+    acknowledged, and are returned as a `TornTail`. Invalid bytes before that offset mean that
+    synced data was lost, and raise CorruptRecordError. Returns None if there are no invalid bytes.
     """
-    # A segment that ends with a footer has no torn tail: the next segment was about to begin.
+    # If the bytes after the last record are the segment's footer, they are no interrupted write:
+    # the process stopped just before it created the next segment file.
     tail = examine_tail(files, fd, segment.header, replay.end)
     reason = replay.fault or "zeros where a record should be"
     idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
@@ -224,8 +230,8 @@ def check_segment_owner(
 
 
 def log_has_raft_state(directory: Path, files: FileSystem | None = None) -> bool:
-    """Return whether a member was ever started here, that is, whether the log has a hard state or
-    snapshot.
+    """Return whether a cluster member has ever run in this directory, that is, whether the Raft log
+    has a hard state (term, vote, commit index) or a snapshot.
 
     The hard state is the last record of a member's first write. Entries without a hard state are
     left from a write that a crash interrupted before it was acknowledged. No file is read if there
@@ -239,7 +245,9 @@ def log_has_raft_state(directory: Path, files: FileSystem | None = None) -> bool
 
 
 def has_incomplete_first_write(directory: Path, files: FileSystem | None = None) -> bool:
-    """Return whether the log holds only entries of a first write that was never completed."""
+    """Return whether a crash interrupted the very first write to this Raft log, which left entries
+    but no term, vote or commit index.
+    """
     found = _scan_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return False
@@ -247,9 +255,10 @@ def has_incomplete_first_write(directory: Path, files: FileSystem | None = None)
 
 
 def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
-    """Remove the entries of an incomplete first write, so that the member starts with an empty log.
+    """Delete the Raft log if a crash interrupted its very first write, so that the node starts
+    again with an empty log.
 
-    Returns whether there were such entries. This call blocks.
+    Returns whether the log was deleted. This call blocks.
     """
     files = files or LocalFileSystem()
     if not has_incomplete_first_write(directory, files):
@@ -262,8 +271,9 @@ def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
 
 
 def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner | bool | None:
-    """Scan the log if it has exactly one segment. Return True for several segments, and None for
-    none.
+    """Scan the Raft log's records if the log has exactly one segment file, and return the scanner.
+    Without scanning, return True if there are several segment files, and None if there is no
+    segment file.
     """
     try:
         names = files.names(directory)
@@ -279,6 +289,7 @@ def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner |
             raise CorruptRecordError(directory / SYNC_MARK_FILE, 0, gone)
         return None
     if found.replay.hard_state.is_empty:
-        # Check whether the hard state was never written or was lost to damage.
+        # The Raft log has no term or vote. Raise CorruptRecordError if that record was written and
+        # then destroyed, because the log must not be taken for a new one.
         _check_last_segment_tail(files, found.segments[-1], found.replay)
     return found.replay

@@ -14,15 +14,15 @@ from kingbus.storage.segment import Segment
 REPAIR_WAIT_SECONDS: Final = 60.0
 """A reader that hits a damaged Raft log segment waits this long for the first repair attempt."""
 FAILED_REPAIR_WAIT_SECONDS: Final = 10.0
-"""How long a reader of a damaged segment waits once a repair has failed. Replicas that follow the
-cluster move to another node within this time.
+"""How long a reader of a damaged Raft log segment keeps waiting after an attempt to repair the
+segment has failed. This is enough time for replicas that can switch nodes to move to another node.
 """
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Damage:
-    """The damage found in one segment. `text` describes it, and is empty while damage is only
-    suspected.
+    """The corruption found in one Raft log segment file. `text` is the error message, and is empty
+    as long as corruption is only suspected.
     """
 
     segment: Segment
@@ -66,15 +66,18 @@ class DamagedSegmentTracker:
         self.allow_reads()
 
     def allow_reads(self) -> None:
-        """Forget the failed reads, so that `fail_fast_if_damaged` lets them be tried again."""
+        """Forget which reads of the Raft log have failed on corrupt data, so that
+        `fail_fast_if_damaged` lets those reads go to the disk again.
+        """
         self._failed_reads = {}
 
     @contextmanager
     def fail_fast_if_damaged(self, read: int | Segment) -> Iterator[None]:
-        """Run a costly read, or raise its earlier CorruptRecordError at once if no repair has
-        happened since.
+        """Wrap an expensive read of the Raft log. If the same read has already hit corruption that
+        is not repaired yet, raise that CorruptRecordError again without reading.
 
-        `read` identifies the read by its first entry, or by the segment that it scans.
+        `read` identifies the read by its first entry's index, or by the segment file that is
+        scanned.
         """
         failed = self._failed_reads
         if read in failed:

@@ -51,8 +51,8 @@ _log = get_logger("storage")
 WRITE_BUFFER_BYTES = 8 << 20
 WRITE_BUFFER_BYTES_MIN = 256 << 10
 WRITE_BUFFER_DIVISOR = 8
-"""A write buffer takes at most the database's disk space divided by this number. Three buffers fit
-into the write-ahead log, and the rest is for table files.
+"""One RocksDB write buffer takes at most 1/8 of the disk space that is set aside for the database.
+The write-ahead log then has room for three buffers, and the rest of the space is for table files.
 """
 BLOCK_CACHE_BYTES = 8 << 20
 WAL_BYTES_MAX = 32 << 20
@@ -237,9 +237,10 @@ class Database:
     ) -> None:
         deadline = time.monotonic() + REGAIN_SECONDS
         while not self._lost:
-            # Close the database first, or RocksDB's own error recovery would take the space that
-            # reopening needs.
-            with suppress(Exception):  # An error here only repeats that the disk is full.
+            # Close RocksDB before freeing disk space. Otherwise RocksDB's automatic error recovery
+            # would use up the space that reopening the database needs.
+            # Ignore an error from closing RocksDB, which only reports the full disk again.
+            with suppress(Exception):
                 self._db.close()
             try:
                 # Delete the ballast file (the emergency disk space) on each attempt, because the
@@ -336,10 +337,11 @@ class Database:
 
     @contextmanager
     def checkpoint(self, path: Path) -> Iterator["Database"]:
-        """Create a RocksDB checkpoint in a new directory, and yield it opened for reading.
+        """Create a RocksDB checkpoint (a consistent copy of the database) in a new directory, and
+        yield the checkpoint opened for reading.
 
-        This call blocks. The checkpoint shares this database's files but not its cache, so damage
-        found in the checkpoint is damage of this database.
+        This call blocks. The checkpoint shares this database's files but not its cache, so
+        corruption found in the checkpoint is reported as corruption of this database.
         """
         try:
             self._flush_in_background()
@@ -358,9 +360,11 @@ class Database:
             raise self._marked(DamagedDatabaseError(self.path, str(error))) from error
 
     def _flush_in_background(self) -> None:
-        """Flush the write buffers in the background, and wait up to FLUSH_SECONDS_MAX for the end.
+        """Start a background flush of RocksDB's write buffers, and wait up to `FLUSH_SECONDS_MAX`
+        for the flush to finish.
 
-        A checkpoint holds the interpreter lock while it flushes, so little should be left for it.
+        This runs before a checkpoint is created. The checkpoint would otherwise do the flush itself
+        while holding Python's GIL, which stalls all other threads.
         """
         with self._use() as db:
             db.flush(wait=False)

@@ -44,11 +44,12 @@ _FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """The member that a data directory belongs to. `created` is only informative (RFC 3339).
+    """The name, member id and cluster id of the node that owns a data directory. `created` is an
+    RFC 3339 time, for information only.
 
-    After `--force-new-cluster` the log continues under a new cluster id. `former_ids` are then the
-    cluster ids in earlier segments, and `origin_id` is the id by which replicas and source know the
-    cluster, or 0 if the id never changed.
+    After `--force-new-cluster`, the Raft log continues under a new cluster id. `former_ids` are
+    then the cluster ids in older segment files, and `origin_id` is the id by which replicas and the
+    source know the cluster, or 0 if the id never changed.
     """
 
     name: str
@@ -196,14 +197,16 @@ class DataDirectory:
 
     @property
     def has_log(self) -> bool:
-        """Whether a member has ever written a term, a vote or a snapshot to this directory's
-        log.
+        """Whether a cluster member has ever run in this data directory, that is, whether the Raft
+        log holds a term, a vote or a snapshot.
         """
         return log_has_raft_state(self.log_path)
 
     @property
     def has_torn_log(self) -> bool:
-        """Whether the log holds only entries of a first write that was never completed."""
+        """Whether a crash interrupted the very first write to this directory's Raft log, which left
+        entries but no term, vote or commit index.
+        """
         return has_incomplete_first_write(self.log_path)
 
     def _finish_copy(self) -> None:

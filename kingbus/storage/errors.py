@@ -64,7 +64,9 @@ class FatalStorageError(StorageError):
 
 
 class NotEnoughSpaceError(StorageError):
-    """The file system has too little space for even two segments."""
+    """Raised at startup if there is too little disk space to run a node, for example not enough for
+    two Raft log segment files.
+    """
 
     hint = "free some space, use another data-dir, or make segment-size smaller"
 

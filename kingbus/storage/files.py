@@ -133,7 +133,10 @@ class FileSystem(Protocol):
         ...
 
     def overwrites_in_place(self, directory: Path) -> bool:
-        """Return whether a block that was written before is cheaper to sync than a new one."""
+        """Return whether the file system of `directory` overwrites data in place, as ext4 and XFS
+        do. On such a file system, syncing a disk block that was written before is faster than
+        syncing a new block.
+        """
         ...
 
     def cache_in_small_pages(self, fd: int, offset: int, length: int) -> None:
@@ -367,8 +370,9 @@ class ReplacedFile:
         self.fd = fd
 
     def choose_descriptor(self, fd: int) -> int:
-        """Return the old file's descriptor if the file was replaced, and otherwise `fd`, opened by
-        name.
+        """Return the descriptor that a reader must use for a Raft log segment: that of the old file
+        if the segment has been rewritten meanwhile, and otherwise `fd`, which the reader opened by
+        path.
         """
         return fd if self.fd is None else self.fd
 

@@ -50,8 +50,8 @@ _ROW_KEY_STRUCT = struct.Struct(">cIQ")
 
 
 def checkpoint_key(channel: int) -> bytes:
-    """Return the RocksDB key under which the latest saved state of a replication channel is
-    stored.
+    """Return the RocksDB key of the most recently saved relay state (binlog files, GTID sets and
+    configuration) of the replication channel with this number.
     """
     return _CHANNEL_KEY_STRUCT.pack(b"s", channel)
 
@@ -86,14 +86,16 @@ def file_start_state_key(channel: int, ordinal: int) -> bytes:
 
 
 def extract_key_channel(key: bytes) -> int:
-    """Extract the channel number from a checkpoint's key."""
+    """Return the replication channel number in a RocksDB key that `checkpoint_key` has built."""
     _, channel = _CHANNEL_KEY_STRUCT.unpack(key)
     assert isinstance(channel, int)
     return channel
 
 
 def extract_key_number(key: bytes) -> int:
-    """Extract the entry index or file ordinal from a row's key."""
+    """Return the last part of a RocksDB key: the Raft log index for a key from `batch_key`, or the
+    binlog file's sequence number for a key from `file_key`.
+    """
     _, _, number = _ROW_KEY_STRUCT.unpack(key)
     assert isinstance(number, int)
     return number

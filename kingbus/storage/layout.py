@@ -17,11 +17,13 @@ is forced into a new cluster.
 """
 
 LOG_DIRECTORY: Final = "log"
-"""The folder of the segments, which hold entries and hard state and are the only source of
-truth.
+"""The subdirectory with the Raft log's segment files. These files hold the entries and Raft's term
+and vote; the RocksDB database is derived from them.
 """
 LOG_START_FILE: Final = "log-start"
-"""The file with the relay state at the start of the log, once earlier entries have been purged."""
+"""The file with a snapshot of the relay state just before the Raft log's first entry. It is written
+when older entries are purged, so that the RocksDB database can still be rebuilt from the log.
+"""
 STATE_DIRECTORY: Final = "state"
 """The folder of the state database, which can be rebuilt from the log."""
 DAMAGED_STATE_PREFIX: Final = "state.damaged-"
@@ -48,12 +50,12 @@ LOST_LOG_MARKER_FILE: Final = "forgot.json"
 """The marker file that says that the member lost its log and then started with an empty log."""
 
 UNCONFIRMED_START_FILE: Final = "unconfirmed"
-"""The marker file of a member that started with an empty log and has yet to confirm that it never
-had an earlier log.
+"""A marker file that exists while a node that started with an empty Raft log has not yet confirmed
+that it is really new, and has not lost an earlier log.
 """
 LOGINS_FROM_INDEX_FILE: Final = "logins-from"
-"""The file with the log index that a member which is far behind must apply before it accepts
-logins.
+"""The file with the Raft log index that a lagging node must apply before it accepts client logins,
+so that the node does not use outdated user accounts.
 """
 RESTORED_FILE: Final = "restored-from"
 """The file that names the archive from which the directory was restored."""
@@ -66,17 +68,20 @@ PEER_URL_FILE: Final = "peer-url"
 wildcard.
 """
 STANDALONE_PEER_URL_FILE: Final = "standalone-peer"
-"""The file with the peer URL that identifies a node without a configuration file."""
+"""The file in which a node that runs without a configuration file remembers its peer URL, which
+identifies the node.
+"""
 
 KEY_FILE: Final = "cluster.key"
 """The file with the cluster key, unless `cluster-key-file` is set."""
 PEER_TLS_FILE: Final = "peer-tls"
-"""The marker file that says that the cluster requires certificates between members. After a join or
-a snapshot, the log may not say so yet.
+"""A marker file that says that the cluster requires TLS certificates between its nodes. The marker
+is needed because a node that has just joined, or installed a snapshot, may not have that setting in
+its Raft log yet.
 """
 AUTHORITY_FILE: Final = "authority"
-"""The file with the key id and generation of the certificate authority, once the authority has
-changed.
+"""The file that records the key id and generation number of the cluster's certificate authority.
+The file is written only after that authority has changed.
 """
 PASSWORD_DIGESTS_FILE: Final = "passwords-read"
 """The file with digests of the password files' contents when they were last read."""
@@ -84,8 +89,8 @@ REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 """The file with the replicas' last known positions, which must survive a restart of all members."""
 
 FILES_CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
-"""The files that a start creates before the cluster has accepted the node, in the order of
-removal.
+"""The files and directories that a starting node creates before any cluster has accepted the node.
+They are listed in the order in which they must be removed.
 """
 MEMBER_FILE_NAMES: Final = (
     COPY_DIRECTORY,
@@ -104,8 +109,8 @@ MEMBER_FILE_NAMES: Final = (
     IDENTITY_FILE,
     JOINED_MEMBERS_FILE,
 )
-"""The files that an attempt to start as a member leaves. Removing them in this order is safe even
-if the removal is interrupted.
+"""The files and directories that a node creates in its data directory when it tries to start as a
+cluster member. Removing them in this order is safe even if the removal is interrupted.
 """
 UNUSED_DIRECTORY_FILE_NAMES: Final = frozenset(
     {FORMAT_FILE, f"{FORMAT_FILE}.new", LOCK_FILE, "lost+found", f"{RESTORING_FILE}.new"}

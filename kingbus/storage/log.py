@@ -51,13 +51,14 @@ from kingbus.storage.stored_entries import StoredEntries
 __all__ = ["LogStore", "LogWrite", "TornTail"]
 
 ENTRY_CACHE_BYTES = 64 << 20
-"""The default size of the entry cache. It fits the uncommitted entries (48 MiB) and those being
-sent to a follower (16 MiB). With less, a loaded leader would read from disk the entries that it
-still has to send and apply.
+"""The default size of the memory cache for the newest Raft log entries. It fits the uncommitted
+entries (48 MiB) and the entries being sent to a follower (16 MiB). With a smaller cache, a busy
+leader would have to read those entries back from disk.
 """
 FREE_MARGIN_BYTES_MAX = 64 << 20
-"""The space that stays free when the log counts as full. It is for Raft's own small entries, and
-for unused space at the end of a segment.
+"""The Raft log reports itself as full while this much of its disk space is still free. The margin
+is for Raft's own small entries, such as membership changes, and for space that stays unused at the
+end of a segment file.
 """
 
 
@@ -103,14 +104,14 @@ class LogStore(StoredEntries):
         RocksDB state database. The database's owner sets this value.
         """
         self.packing_bytes = 0
-        """The part of the configured disk space (`reserve-data-size`) taken by the temporary copy
-        of a segment file that is being compacted.
+        """The disk space taken by the temporary file into which a Raft log segment is currently
+        being compacted. This space counts against `reserve-data-size`.
         """
         self._loans: dict[str, int] = {}
         self._lent_bytes = 0
         self.preallocates = True
-        """Whether the next segment file is preallocated. If it is not, the compaction (packing) of
-        old segments may use that space.
+        """Whether the Raft log allocates the disk space of its next segment file in advance. If
+        not, that space is available for compacting old segment files.
         """
         self._at_rest = at_rest
         self.problems: list[Problem] = []
@@ -132,8 +133,6 @@ class LogStore(StoredEntries):
         self._obsolete: deque[Segment] = deque()
         self._failed: FatalStorageError | None = None
 
-    # Opening and closing
-
     @classmethod
     def open(
         cls,
@@ -150,14 +149,14 @@ class LogStore(StoredEntries):
         at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING,
         keys: Keyring | None = None,
     ) -> Self:
-        """Open the log in a directory, or create an empty log. This call blocks.
+        """Open the Raft log in a directory, or create an empty log. This call blocks.
 
-        The cluster and member ids are written into new segments, and compared with the ids in
-        existing segments unless either is 0. `former_ids` are the clusters whose log this log
-        continues. `index_bytes` of the reserve are set aside for the database. `at_rest` gives the
-        compression and encryption of new entries; existing entries stay as they are. `keys` and the
-        key of `at_rest` decrypt entries, and the store keeps only the keys that it needs. The
-        caller should log the store's `problems` and `torn_tail`.
+        The cluster and member ids are written into new segment files, and compared with the ids in
+        existing files unless either is 0. `former_ids` are earlier cluster ids that old segments
+        may have. The log may use `reserve_bytes` of disk space, less the `index_bytes` set aside
+        for RocksDB. `at_rest` gives the compression and encryption of new entries; existing entries
+        stay as they are. `keys` and the key of `at_rest` decrypt entries, and only the keys in use
+        are kept. The caller should log the result's `problems` and `torn_tail`.
 
         Raises DirectoryInUseError, NotEnoughSpaceError, CorruptRecordError, NewerFormatError,
         WrongIdentityError, SealedLogError if a segment is encrypted with an unknown key, and
@@ -238,7 +237,9 @@ class LogStore(StoredEntries):
         return store
 
     def _take(self, opened: OpenLog) -> None:
-        """Initialize this store from the result of opening the log."""
+        """Initialize this object with the segment files, Raft state and encryption keys that were
+        found when the Raft log was opened.
+        """
         self.keys, self.torn_tail = opened.keys, opened.torn_tail
         self.problems += opened.problems
         self._appender = opened.appender
@@ -268,14 +269,13 @@ class LogStore(StoredEntries):
             self._files.unlock(self._file_lock)
             self._file_lock = None
 
-    # Writing: one thread at a time
-
     def write(self, write: LogWrite) -> None:
-        """Make a write durable, with one gathered write and one sync. Blocks.
+        """Write entries, Raft state or a snapshot to the Raft log, with one vectored write and at
+        most one sync. This call blocks.
 
-        Raises FatalStorageError if the disk fails: the process must end. Raises NoRoomError if it
-        is full: nothing was changed, and the write may be repeated. Nothing is visible before
-        `publish`.
+        Readers see nothing of the write until `publish` is called. Raises FatalStorageError if the
+        disk fails, after which the process must end. Raises NoRoomError if the disk is full;
+        nothing was changed then, and the write may be repeated.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         appender = self._require_appender()
@@ -304,7 +304,8 @@ class LogStore(StoredEntries):
         self._unpublished = (write, change)
 
     def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        """Write and sync one entry on the steady path, with fewer calls than `write`.
+        """Write and sync a single Raft log entry, as a faster alternative to `write` for the common
+        case.
 
         The bytes written and the errors are those of `write`, to which this method falls back in
         any unusual case. This call blocks, and `publish_single_entry` must follow.
@@ -322,11 +323,13 @@ class LogStore(StoredEntries):
             self.write(LogWrite(entries=(entry,), hard_state=hard_state))
 
     def note_idle(self) -> bool:
-        """Record on disk that the whole log is durable. Call this after a second without writes.
+        """Record on disk that the whole Raft log is synced. Call this after a second without
+        writes.
 
-        The mark helps to recognize later damage to the newest records. Returns False if there was
-        nothing to mark. A damaged active segment is closed first, so that it can be repaired and no
-        vote depends on it. This call blocks.
+        With that record, a restart can tell corruption of the newest entries from an interrupted
+        write. Returns False if there was nothing new to record. If the segment file being written
+        is damaged, that file is closed first, so that it can be repaired and no Raft vote depends
+        on it. This call blocks.
         """
         appender = self._require_appender()
         try:
@@ -339,10 +342,12 @@ class LogStore(StoredEntries):
             raise self._fail("syncing the log", error) from error
 
     def truncate_before(self, index: int) -> None:
-        """Drop all entries below `index`, and delete the segments that contain only such entries.
+        """Purge all Raft log entries below `index`, and delete the segment files that contain only
+        such entries.
 
-        The caller must have made the results of applying those entries durable in the database.
-        Readers see the new start at once. This call blocks, and raises NoRoomError like `write`.
+        The caller must first have synced the results of applying those entries to the RocksDB
+        database. Readers see the new start of the log at once. This call blocks, and raises
+        NoRoomError if the disk is full.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         assert index <= self._last_index + 1, (index, self._last_index)
@@ -386,8 +391,8 @@ class LogStore(StoredEntries):
         return LogStart(index=known.index, term=known.term, conf_index=index, conf_state=state)
 
     def _delete_obsolete_segments(self) -> None:
-        """Delete the files of segments that have left the log. After a crash, opening the log
-        deletes them.
+        """Delete the segment files that are no longer part of the Raft log. If the process crashes
+        first, the files are deleted when the log is next opened.
         """
         removed = False
         while self._obsolete:
@@ -415,10 +420,12 @@ class LogStore(StoredEntries):
 
     def reserve_temporary_space(self, size: int, *, to: str = "copy") -> None:
         """Set aside `size` bytes of the configured disk space (`reserve-data-size`) for the
-        temporary files of the task named `to`.
+        temporary files of a task, such as a repair or a copy from another node. `to` names the
+        task, and a size of 0 releases its space.
 
-        The compaction of old segments and the preallocation of the next segment yield to these
-        files, but log writes do not. This method is thread-safe, and blocks unless `size` is 0.
+        Compacting old segments and preallocating the next segment leave this space alone, but
+        writes to the Raft log may still use it. This method is thread-safe, and blocks unless
+        `size` is 0.
         """
         with self._lock:
             self._loans[to] = size
@@ -426,10 +433,10 @@ class LogStore(StoredEntries):
         if size and self.spare_bytes < self.packing_bytes and (appender := self._appender):
             appender.delete_preallocated_segment()
 
-    # Methods that run on the event loop
-
     def publish(self, write: LogWrite) -> None:
-        """Make the result of a completed `write` visible to readers."""
+        """Make the entries and Raft state that `write` has just stored visible to readers of the
+        Raft log. Call this on the event loop, before the next write.
+        """
         assert self._unpublished is not None and self._unpublished[0] is write, "not written"
         change, self._unpublished = self._unpublished[1], None
         if write.snapshot is not None:
@@ -447,7 +454,9 @@ class LogStore(StoredEntries):
                 self._checked.add(min(indexes), max(indexes) + 1)
 
     def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        """Make the result of a completed `write_single_entry` visible to readers."""
+        """Make the entry that `write_single_entry` has just stored visible to readers of the Raft
+        log. Call this on the event loop, before the next write.
+        """
         if self._steady is None:
             assert self._unpublished is not None, "not written"
             self.publish(self._unpublished[0])
@@ -480,7 +489,9 @@ class LogStore(StoredEntries):
         self._obsolete.extend(change.obsolete)
 
     def note_applied(self, index: int) -> None:
-        """Let the cache evict old entries up to `index`, which have been applied."""
+        """Report that the Raft log is applied up to entry `index`, so that the memory cache may
+        evict those entries.
+        """
         self._cache.trim(index)
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
@@ -493,7 +504,9 @@ class LogStore(StoredEntries):
             self._conf = (index, conf_state)
 
     def set_snapshot_source(self, source: Callable[[], Snapshot]) -> None:
-        """Set the source of snapshots for followers that need entries before the log's start."""
+        """Set the function that builds a Raft snapshot, which is called when a follower needs
+        entries that this log has already purged.
+        """
         self._snapshot_source = source
 
     @property
@@ -524,7 +537,9 @@ class LogStore(StoredEntries):
 
     @property
     def segment_bytes(self) -> int:
-        """The size of a full segment."""
+        """The size in bytes at which a segment file of the Raft log is full, and the next file is
+        started.
+        """
         return self._segment_bytes
 
     @property
@@ -550,8 +565,8 @@ class LogStore(StoredEntries):
         return self._at_rest
 
     def form(self) -> LogEncodingSettings:
-        """Return the compression and encryption settings with which the last segment can be
-        continued.
+        """Return compression and encryption settings that match the Raft log's newest segment file,
+        so that more entries can be appended to that file.
         """
         header = self._segments[-1].header
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
@@ -601,11 +616,9 @@ class LogStore(StoredEntries):
         """How long the last sync took."""
         return self._appender.last_sync_seconds if self._appender is not None else 0.0
 
-    # The Raft core's `Storage` interface
-
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return the durable hard state and the newest known configuration, which is as of
-        `conf_index`.
+        """Return Raft's stored term, vote and commit index, and the newest known cluster
+        membership. That membership is as of the log index `conf_index`.
         """
         return self._hard_state, self._conf[1]
 

@@ -11,7 +11,10 @@ _IN_PLACE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 
 
 def overwrites_in_place(directory: Path) -> bool:
-    """Return whether the directory's file system is known to overwrite data without its journal."""
+    """Return whether `directory` is on a file system that overwrites file data in place without
+    journaling the data: XFS, or ext4 without `data=journal`. Returns False if the mount table
+    cannot be read.
+    """
     try:
         return device_overwrites_in_place(_MOUNTINFO_PATH.read_bytes(), directory.stat().st_dev)
     except OSError:

@@ -1,8 +1,8 @@
-"""Encrypts (seals) the database's notes about an encrypted log, such as the names of tables.
+"""Encrypts the summaries of Raft log entries that are stored in RocksDB, because these summaries
+reveal content of an encrypted log, such as table names.
 
-key id  8   of the cluster key; zeros if the rest is not sealed
-nonce   12  if it is sealed
-the data, and the tag of AES-GCM if it is sealed
+A stored summary begins with the 8-byte id of the cluster key. A 12-byte nonce, the ciphertext and
+the AES-GCM tag follow. If the id is all zeros, the plain data follows instead.
 """
 
 import os

@@ -1,8 +1,8 @@
-"""Opens the log in a directory, for writing or for reading only.
+"""Opens the Raft log in a directory, for writing or for reading only.
 
-Opening reads the headers of all segments and every record of the last segment. Bytes after the last
-valid record are cut off, unless a sync mark says that they had been durable. In that case data was
-lost, and the log does not open.
+Opening reads the headers of all segment files and every record of the last file. Invalid bytes
+after the last valid record are normally left from an interrupted write, and are cut off. But if the
+log records that those bytes had been synced, data was lost, and opening fails.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -37,10 +37,11 @@ from kingbus.storage.segment import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenLog:
-    """The state of a log as it was found on opening.
+    """The segment files and Raft state that were found when a Raft log was opened.
 
-    `keys` are the encryption keys that its segments need. `torn_tail` describes the bytes that were
-    cut off, and `problems` should be logged. A log that was opened for reading has no `appender`.
+    `keys` are the encryption keys that the segments need. `torn_tail` describes the bytes of an
+    interrupted write that were cut off, and `problems` should be logged. `appender` is None if the
+    log was opened only for reading.
     """
 
     segments: Sequence[Segment]
@@ -55,9 +56,10 @@ class OpenLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogOpener:
-    """Opens the log in a directory for writing, or creates it; see `LogStore.open`.
+    """Opens the Raft log in a directory for writing, or creates an empty log.
 
-    `may_preallocate` and `load_index` are passed to the `Appender`.
+    `LogStore.open` describes the settings. The callbacks `may_preallocate` and `load_index` are
+    passed on to the `Appender`, which writes the log.
     """
 
     files: FileSystem
@@ -137,7 +139,9 @@ class LogOpener:
         fd = files.open(active.path, write=True)
         try:
             torn_tail = check_tail(files, fd, active, replay)
-            # The records that the scan accepted are now part of the log, so they must be durable.
+            # The previous process may have crashed before syncing its last valid records. Those
+            # records now count as part of the Raft log, so write them again to make sure that they
+            # reach the disk.
             rewrite_unsynced_tail(files, fd, active, replay)
             # Cut off any old bytes after the last valid record.
             files.truncate(fd, replay.end)
@@ -215,9 +219,10 @@ def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
 def select_required_keys(
     keys: Keyring, segments: Iterable[Segment], more: dict[str, Path] | None = None
 ) -> Keyring:
-    """Return a keyring with only the keys that `segments` need and the key ids in `more`.
+    """Return a keyring with only the encryption keys that these Raft log segments need.
 
-    Raises SealedLogError if one of these keys is missing.
+    `more` adds further required key ids, each with a path to name in an error. Raises
+    SealedLogError if a required key is missing from `keys`.
     """
     needed = dict(more or {})
     for segment in segments:

@@ -23,22 +23,23 @@ from kingbus.storage.segment import SegmentHeader, SegmentIndex, pack_footer
 __all__ = ["TARGET_BLOCK_BYTES", "PackedWriter"]
 
 TARGET_BLOCK_BYTES: Final = 256 << 10
-"""The target amount of entry data in one block. Larger blocks hardly compress better, and reading
-one entry means reading its whole block.
+"""When a Raft log segment is compacted, its entries are grouped into blocks of about this size.
+Larger blocks hardly compress better, and reading one entry means reading its whole block.
 """
 BLOCK_ENTRIES_MAX: Final = 1024
 FSYNC_INTERVAL_BYTES: Final = 2 << 20
-"""The packed file is synced after this many bytes, so that a commit's sync never waits behind more
-data.
+"""While a Raft log segment is being compacted, the new file is synced after every this many bytes.
+More unsynced data would delay the syncs of the live log, and so delay commits.
 """
 
 
 class PackedWriter:
-    """Writes a packed segment to `fd`, which the caller closes. All methods block, and raise
-    OSError.
+    """Writes a compacted (packed) Raft log segment, which stores its entries in blocks, to the file
+    descriptor `fd`.
 
-    `header` says whether blocks are encrypted, and `keys` contains that key. `level` is the zstd
-    level for the entries' tails, or 0 for no compression.
+    All methods block and may raise OSError, and the caller closes `fd`. `header` says whether
+    blocks are encrypted, and `keys` contains that key. `level` is the zstd level for the entries'
+    payloads, or 0 for no compression.
     """
 
     def __init__(
@@ -67,8 +68,8 @@ class PackedWriter:
         self.size = write_all(files, fd, [head], 0)
 
     def add(self, entries: Iterable[Entry]) -> None:
-        """Append entries, and write a block whenever the block is full or the term or type
-        changes.
+        """Add Raft log entries to the compacted segment file. The entries are buffered, and written
+        as one block when the block is full or the entries' term or type changes.
         """
         waiting = self._waiting
         for entry in entries:

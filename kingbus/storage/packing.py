@@ -1,4 +1,5 @@
-"""Rewrites closed segments of small entries as packed segments, in small steps.
+"""Saves disk space by rewriting closed Raft log segment files that hold many small entries in a
+compact (packed) form, a few entries at a time.
 
 This module chooses the next segment and checks that there is space for a copy of it. The copy is
 written under a temporary name, synced, and renamed over the segment, so after a crash the segment
@@ -26,24 +27,25 @@ from kingbus.storage.segment import (
 __all__ = ["Packing"]
 
 PACKABLE_ENTRY_BYTES_MAX: Final = 4 << 10
-"""A segment is packed only if its entries average at most this size. Packing saves about 280 bytes
-per entry, which is less than a sixteenth of larger entries, and those are better sent with
-`sendfile`.
+"""A Raft log segment is rewritten in compact (packed) form only if its entries average at most this
+size. Packing saves about 280 bytes per entry, which is less than a sixteenth of a larger entry, and
+large entries are better left as they are for `sendfile`.
 """
 COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
-"""Replaces ENTRY_BYTES_MAX if compression is on, because a block compresses much better than its
-entries do one by one.
+"""If compression is on, a Raft log segment is rewritten in compact (packed) form if its entries
+average at most this size. The limit is above `PACKABLE_ENTRY_BYTES_MAX`, because a block of entries
+compresses much better than single entries do.
 """
 SPARE_SEGMENT_DIVISOR: Final = 4
-"""Packing leaves 1.25 segments of disk space free, so that the log can still start its next
-segment. This number is the divisor for the extra quarter.
+"""While a Raft log segment is being compacted, the disk must keep room for the log's next segment
+file plus a margin. The margin is the segment size divided by this number.
 """
 
 
 @dataclass(slots=True, kw_only=True)
 class _PackedCopy:
-    """A packed copy of `segment` in progress. `at` is the next entry to add, and the copy ends
-    before `stop`.
+    """The progress of rewriting one Raft log segment in compact (packed) form. `at` is the index of
+    the next entry to copy, and `stop` the first index after the segment.
     """
 
     segment: Segment
@@ -54,8 +56,8 @@ class _PackedCopy:
 
 
 class Packing:
-    """Packs the closed segments of one log while it is written and read. Use one thread at a
-    time.
+    """Rewrites the closed segment files of a Raft log in compact (packed) form to save disk space,
+    while the log stays in use. Only one thread may use this object at a time.
     """
 
     def __init__(
@@ -81,11 +83,12 @@ class Packing:
         return self._copy is not None or self._next(applied) is not None
 
     def step(self, applied: int) -> bool:
-        """Pack at most 128 more entries. Returns False if no progress is possible now.
+        """Do one small step of compacting a Raft log segment, by copying at most 128 entries.
+        Returns False if no progress is possible now.
 
-        Only segments whose entries are all at or below `applied` are packed. This call blocks.
-        Raises StorageError if a segment cannot be read or written; that segment is only tried again
-        after a repair.
+        Only segments whose entries are all at or below the index `applied` are compacted. This call
+        blocks. Raises StorageError if a segment cannot be read or written; that segment is tried
+        again only after a repair.
         """
         found = (self._copy.segment, self._copy.stop) if self._copy else self._next(applied)
         if found is None:
@@ -112,7 +115,9 @@ class Packing:
             raise
 
     def discard(self) -> None:
-        """Remove the incomplete copy, if there is one. Blocks."""
+        """Stop compacting the current Raft log segment, if any, and delete the temporary file. This
+        call blocks.
+        """
         fd, self._fd, self._copy = self._fd, None, None
         if fd is not None:
             with suppress(OSError):  # The next start removes a leftover file.
@@ -122,9 +127,10 @@ class Packing:
         self._store.packing_bytes = 0
 
     def _next(self, applied: int) -> tuple[Segment, int] | None:
-        """Choose the next segment to pack, and return it with the first index after it.
+        """Choose the next Raft log segment to compact, and return it with the first log index after
+        the segment, or None if no segment qualifies.
 
-        The newest segment comes first, because it stays in the log longest and is still in the page
+        The newest segment is preferred, because it stays on disk longest and is still in the page
         cache.
         """
         store = self._store
@@ -194,8 +200,9 @@ class Packing:
         if copy.segment.first_index < store.first_index():
             raise CompactedError
         if room < 2 * self._block_bytes:
-            # Pause instead of discarding the copy. When `reserve-data-size` is used up, the spare
-            # space grows as the newest segment fills, so more space will become available.
+            # Too little of `reserve-data-size` is left for more blocks, so pause but keep the
+            # half-written file. More space becomes available as the Raft log moves on through its
+            # newest segment.
             return False
         if copy.at < copy.stop:
             entries = store.read_run(copy.at, copy.stop)

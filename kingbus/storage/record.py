@@ -51,8 +51,9 @@ _CRC_STRUCT = struct.Struct("<I")
 _CHECKSUMMED_FIELDS_STRUCT = struct.Struct("<IIIBBHQQ")
 
 BODY_BYTES_MAX = 64 << 20
-"""The maximum length of a record's body; a greater length means damage. An entry holds up to 16 MiB
-of packets and their metadata, and the rest is a margin.
+"""The maximum length of a record's body in a Raft log segment file; a greater length in a header
+means corruption. A real entry holds up to 16 MiB of MySQL packets plus their metadata, so the limit
+is generous.
 """
 
 ENTRY_TYPES = tuple(EntryType)
@@ -118,10 +119,11 @@ _LOG_START_STRUCT = struct.Struct("<QQQ")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogStart:
-    """Where the log begins, and the newest known Raft configuration.
+    """The point at which the stored Raft log begins, together with the newest known cluster
+    membership.
 
-    `index` and `term` describe the entry just before the first stored entry. `conf_state` is as of
-    `conf_index`, which may be below or above `index`.
+    `index` and `term` describe the entry just before the first stored entry. `conf_state` is the
+    membership as of the log index `conf_index`, which may be below or above `index`.
     """
 
     index: int = 0
@@ -151,9 +153,11 @@ SYNC_MARK_STRUCT = struct.Struct("<16sQQ")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncedMark:
-    """A sync mark: a record that says that its segment was durable up to the offset `synced`.
+    """A sync mark: a record in the Raft log which says that its segment file had been synced to
+    disk up to the offset `synced`.
 
-    The mark contains the segment's random id and the mark's own offset, so that it can be found and
+    After a crash, these marks show whether invalid bytes are an interrupted write or corruption. A
+    mark contains the segment's random id and the mark's own offset, so that it can be found and
     trusted even after damage that breaks the chain of checksums.
     """
 
@@ -162,7 +166,9 @@ class SyncedMark:
     synced: int
 
     def pack(self) -> bytes:
-        """Encode the mark as the body of a SYNCED record."""
+        """Encode this sync mark (segment id, position and synced offset) as the body of a SYNCED
+        record in the Raft log.
+        """
         return SYNC_MARK_STRUCT.pack(self.segment_id, self.position, self.synced)
 
     @classmethod

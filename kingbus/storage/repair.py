@@ -66,21 +66,24 @@ __all__ = ["CannotRepairError", "RepairResult", "SegmentRepair", "repair_log"]
 PADDING_RECORD_BYTES_MAX = 32 << 20
 ENTRIES_PER_FETCH = 256
 COMMIT_INDEX_GUESSES_MAX = 1 << 12
-"""The maximum number of commit indexes that are tried to rebuild a damaged hard state. With more
-attempts, a wrong value could match the checksum by chance.
+"""A damaged record of Raft's hard state is rebuilt by guessing its commit index until the checksum
+matches. At most this many indexes are tried, because with more guesses a wrong value could match by
+chance.
 """
 
 
 class CannotRepairError(CorruptRecordError):
-    """Damage cannot be repaired, because no rebuilt record can be proven to equal the original."""
+    """Raised if a damaged Raft log record cannot be repaired, because nothing that was rebuilt from
+    another node's entries can be proven to equal the original.
+    """
 
     hint = f"check the disk, and try another member's copy; then {REPLACE_MEMBER_ADVICE}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepairResult:
-    """One completed repair of the file `path`. `entries` is the number of entries taken from the
-    peer.
+    """One completed repair of the Raft log segment file `path`. `what` describes the repair for the
+    operator, and `entries` is the number of entries that were fetched from another node.
     """
 
     path: Path
@@ -96,14 +99,15 @@ def repair_log(
     keys: Keyring | None = None,
     head_bytes: HeadLengthFunction = len,
 ) -> Iterator[RepairResult]:
-    """Repair the log of a stopped node, and yield each repair once it is durable.
+    """Repair the damaged Raft log of a stopped node with entries that `fetch` gets from another
+    node, and yield each repair once it is synced.
 
-    This call blocks. It is safe to interrupt at any step and to repeat. `head_bytes` splits the
-    entries of new blocks in a packed segment.
+    This call blocks. It is safe to interrupt at any step and to repeat. `head_bytes` gives the
+    length of an entry's leading metadata, which is needed to rebuild a compacted segment.
 
-    Raises DirectoryInUseError, CannotRepairError, CorruptRecordError if a segment or its head is
-    lost, SealedLogError if data must be encrypted with a key that is not in `keys`, and the errors
-    of `fetch`.
+    Raises DirectoryInUseError, CannotRepairError, CorruptRecordError if a segment or its initial
+    records are lost, SealedLogError if data must be encrypted with a key that is not in `keys`, and
+    the errors of `fetch`.
     """
     source = RepairSource(fetch=fetch, keys=keys or Keyring(), head_bytes=head_bytes)
     files = files or LocalFileSystem()
@@ -146,9 +150,6 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
             files.close(fd)
 
 
-# Closed segments
-
-
 def _repair_closed_segment(
     files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairSource
 ) -> RepairResult | None:
@@ -163,10 +164,11 @@ def _repair_closed_segment(
 
 
 class SegmentRepair:
-    """Repairs one closed segment: call `in_place`, and then `rewrite` if damage remains.
+    """Repairs one closed segment file of the Raft log with entries from another node. Call
+    `in_place` first, and then `rewrite` if damage remains.
 
     Both methods block, and raise OSError and the errors of `source`. `fault` is the last damage
-    found in the records, and `done` is the last repair.
+    found in the records, and `done` is the last repair made.
     """
 
     def __init__(
@@ -192,7 +194,8 @@ class SegmentRepair:
         self.done: RepairResult | None = None
 
     def in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
-        """Restore the header, the index and every record whose original bytes can be proven.
+        """Repair the Raft log segment without rewriting the file: restore its header, its footer,
+        and each damaged record whose rebuilt bytes match the stored checksums.
 
         Returns True if no damage is left.
         """
@@ -223,10 +226,10 @@ class SegmentRepair:
         return True
 
     def _fetch_damaged_entries(self) -> list[Entry]:
-        """Fetch from the peer the entries that the damaged record should hold.
+        """Fetch from another node the Raft log entries that belong in the damaged record.
 
-        The list is empty if the next segment has replaced those entries, or if a block's range is
-        unknown.
+        The list is empty if the next segment has overwritten those entries, or if the record is a
+        block whose range of entries is unknown.
         """
         first = self._replay.index.last_index + 1
         if first >= self._after.first_index:
@@ -271,9 +274,9 @@ class SegmentRepair:
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
             source.keys.require(header.key_id, segment.path)
-        # Compress the payloads if the segment is compressed or encrypted, because the header does
-        # not say which of the two applies. Compression costs little in an encrypted segment, whose
-        # blocks are read whole anyway.
+        # The segment header has one flag for "compressed or encrypted", so compress the rewritten
+        # blocks in either case. That costs little for an encrypted segment, whose blocks must be
+        # read whole anyway.
         level = int(header.transforms)
         writer = PackedWriter(
             files, fd, header, keys=source.keys, level=level, head_bytes=source.head_bytes
@@ -295,8 +298,9 @@ class SegmentRepair:
         return writer.index
 
     def _rewrite_records(self, fd: int) -> SegmentIndex:
-        """Write all entries to `fd`, padded to the length that the next segment's header
-        records.
+        """Write a repaired copy of an uncompacted Raft log segment to `fd`, and return its offset
+        index. The copy is padded to the original length, because the next segment's header records
+        that length.
         """
         files, end = self._files, self._after.previous_end
         header, previous = self._segment.header.pack()
@@ -311,7 +315,9 @@ class SegmentRepair:
         for entry, body, flags in self._entries_with_bodies():
             room = end - at - HEADER_BYTES - len(body)
             while entry.index == self._after.first_index - 1 and room >= HEADER_BYTES:
-                # Pad with a dummy entry that the real entry then replaces, as after an election.
+                # Pad the file to its original length with a dummy entry. The dummy has the same
+                # index as the real last entry, which follows and so overwrites the dummy in the
+                # Raft log.
                 size = room if room <= PADDING_RECORD_BYTES_MAX else PADDING_RECORD_BYTES_MAX // 2
                 put(Entry(entry.term, entry.index), bytes(size - HEADER_BYTES), 0)
                 room -= size
@@ -344,8 +350,8 @@ class SegmentRepair:
             yield entry, *min(bodies, key=lambda each: len(each[0]))
 
     def _fetch_from_peer(self, lo: int, hi: int) -> Iterator[Entry]:
-        """Yield entries `lo` to `hi` - 1 from the peer, with empty placeholders for purged
-        entries.
+        """Yield Raft log entries `lo` to `hi` - 1, fetched from another node. Entries that are
+        already purged are yielded as empty placeholders.
         """
         start = self._source.start
         while lo < min(hi, start.index + 1):
@@ -418,12 +424,12 @@ def _record_header(
 def _intact_entries(
     files: FileSystem, fd: int, index: SegmentIndex | None
 ) -> Iterator[tuple[Entry, bytes, int]]:
-    """Yield the intact entries of a damaged segment, each as an empty `Entry` with its body and
-    flags.
+    """Yield the Raft log entries that are still intact in a damaged segment file, each as (`Entry`
+    without data, stored body, encoding flags).
 
-    An entry is intact if it verifies and has the term that `index` records. Without `index` nothing
-    is yielded, because it is then unknown which of two entries with the same index is the valid
-    entry.
+    An entry is intact if its checksums match and it has the term that the segment's `index`
+    records. Without `index` nothing is yielded, because a file can hold several entries with the
+    same log index, and it is then unknown which one is valid.
     """
     if index is None:
         return
@@ -455,9 +461,6 @@ def _intact_entries(
             at += HEADER_BYTES + length
 
 
-# The last segment
-
-
 def _repair_last_segment(
     files: FileSystem, directory: Path, source: RepairSource
 ) -> Iterator[RepairResult]:
@@ -487,8 +490,8 @@ def _repair_last_segment(
 
 
 class _DamagedRecordRebuilder:
-    """Rebuilds the damaged record after the last valid record, by trying candidates against the
-    checksums.
+    """Rebuilds the first damaged record of a Raft log segment file, by generating what the record
+    might have been and testing each guess against the surviving checksums.
     """
 
     def __init__(
@@ -527,10 +530,11 @@ class _DamagedRecordRebuilder:
     def rebuild_in_closed_segment(
         self, entries: Callable[[], list[Entry]]
     ) -> tuple[str, bytes, int] | None:
-        """Rebuild a record of a closed segment, or return None if no candidate can be proven.
+        """Rebuild the damaged record of a closed Raft log segment, or return None if no guess
+        matches the surviving checksums.
 
-        `entries` returns the entries that the record may hold. The result is like that of
-        `rebuild_in_last_segment`.
+        `entries` fetches the entries that the record may hold. Returns a description of the record,
+        its bytes, and how many entries came from another node.
         """
         own = (
             ()
@@ -547,16 +551,17 @@ class _DamagedRecordRebuilder:
         for what, record, crc, taken in chain(*kinds):
             if self._is_original_record(record, crc):
                 is_there = self._files.pread(self._fd, len(record), self._at) == record
-                # If the file already has these bytes, writing them would not get the scan any
-                # further.
+                # If the file already contains exactly these bytes, the damage is elsewhere and
+                # writing them would repair nothing, so report failure.
                 return None if is_there else (what, record, taken)
         return None
 
     def _is_original_record(self, record: bytes, crc: int) -> bool:
-        """Return whether a candidate record is proven to be the original.
+        """Return whether a rebuilt Raft log record provably equals the damaged original.
 
-        The proof is its checksum in the next record's header, its own intact header, or an idle
-        mark that says that the log ends right after it.
+        Any of three facts proves that: the next record's header contains the rebuilt record's
+        checksum; the damaged record's own header is intact and equal; or the separate sync mark
+        file says that the log ends right after this record.
         """
         end = self._at + len(record)
         header = self._files.pread(self._fd, HEADER_BYTES, end)
@@ -566,8 +571,8 @@ class _DamagedRecordRebuilder:
                 return True
             if crc32(header[CRC_BYTES:]) == found_crc and found_crc:
                 return False
-        # Accept the candidate if the damaged record's own header matches, because a header contains
-        # its own checksum and that of its body.
+        # Accept the rebuilt record if its header equals the header on disk. A header contains the
+        # checksum of the body, so the rebuilt body must be right too.
         own = self._files.pread(self._fd, HEADER_BYTES, self._at)
         if len(own) == HEADER_BYTES and own == record[:HEADER_BYTES]:
             return True
@@ -604,8 +609,8 @@ class _DamagedRecordRebuilder:
             yield "a hard state", record, crc, 0
 
     def _log_start_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
-        """Yield candidates for a LOG_START record of a purge, which must point into the oldest
-        segment.
+        """Yield guesses for a damaged LOG_START record, in which a purge stored the Raft log's new
+        first index. Only indexes within the oldest segment file are tried.
         """
         known, (oldest, stop) = self._replay.log_start, self._oldest_segment()
         last_term = self._replay.index.last_term
@@ -641,8 +646,9 @@ class _DamagedRecordRebuilder:
         return headers[0], stop
 
     def _entries(self) -> Iterator[tuple[str, bytes, int, int]]:
-        # The lost record holds the next entry or, after an election, an entry that replaced
-        # uncommitted entries. The peer does not have the replaced entries.
+        # The damaged record holds either the next Raft log entry or, after a leader election, an
+        # entry that overwrote uncommitted entries. So try the other node's entries from the next
+        # index backwards; that node does not have the overwritten entries.
         stop = self._replay.index.last_index + 2
         first = max(self._replay.hard_state.commit + 1, self._segment.first_index)
         first = min(max(first, stop - ENTRIES_PER_FETCH), stop - 1)
@@ -659,8 +665,9 @@ class _DamagedRecordRebuilder:
         first, is_block = entries[0], self._segment.header.packed
         kind = RecordKind.BLOCK if is_block else RecordKind.ENTRY
         what = f"the block of entry {first.index}" if is_block else f"entry {first.index}"
-        # Reusing the old nonce is safe, because a candidate is only written if it equals the old
-        # bytes.
+        # Encrypt the rebuilt record with the damaged record's nonce, to reproduce the same bytes.
+        # Reusing the nonce is safe, because the result is written only if it equals the original
+        # ciphertext.
         nonce = self._files.pread(self._fd, NONCE_BYTES, self._at + HEADER_BYTES + LENGTH_BYTES)
         for body, flags in self._source.bodies(self._segment, entries, nonce.ljust(NONCE_BYTES)):
             header, crc = _record_header(kind, first, body, flags, self._previous)
@@ -683,8 +690,9 @@ def _idle_mark_ends_at(files: FileSystem, segment: Segment, end: int) -> bool:
 
 
 def _list_record_boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:
-    """List the record boundaries from `begin` to `end`, newest first. A sync mark can only name
-    these offsets.
+    """List the file offsets from `begin` to `end` at which records of a Raft log segment start,
+    highest first. A sync always ends at such an offset, so these are the possible values of a
+    damaged sync mark.
     """
     found = []
     at = begin

@@ -22,9 +22,11 @@ record its level.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepairSource:
-    """Fetches a peer's entries and encodes them again, to rebuild damaged records.
+    """Supplies the data for repairing a Raft log: fetches entries from another node, and compresses
+    and encrypts them as the damaged file had them.
 
-    `level` is the zstd level, if it is known. No peer has the entries up to `start`.
+    `level` is the zstd level, if it is known. The entries up to `start` are purged and cannot be
+    fetched.
     """
 
     fetch: Fetch
@@ -36,11 +38,11 @@ class RepairSource:
     def bodies(
         self, segment: Segment, entries: Sequence[Entry], nonce: bytes
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield the candidate body and flags of a record with these entries, for each compression
-        level.
+        """Yield each (body, flags) with which these Raft log entries may have been stored in
+        `segment`, one for each zstd level that may have been used.
 
-        The candidates share one nonce, so at most one of them may be written. Raises
-        SealedLogError.
+        All results are encrypted with the same nonce, so at most one of them may be written to
+        disk. Raises SealedLogError if the segment's key is missing.
         """
         header, one, cipher = segment.header, entries[0], None
         if header.key_id:

@@ -63,13 +63,13 @@ _ZEROS = bytes(SCAN_READ_BYTES + SYNC_MARK_RECORD_BYTES)
 
 
 class SegmentScanner:
-    """Scans the records of one segment, up to the first record that does not verify.
+    """Scans the records of one Raft log segment file, up to the first invalid record.
 
     Call `run()`, or iterate over `steps()`. Afterwards `index`, `hard_state` and `log_start`
     reflect all valid records. `end` is the offset after the last valid record, and `previous` is
-    its CRC. `fault` says why the next record is invalid, and is "" if zeros follow or the file
-    ends. `closed` says that the segment's index was found, and `synced` is the highest durable
-    offset that a sync mark names.
+    that record's CRC. `fault` says why the next record is invalid, and is "" if zeros follow or the
+    file ends. `closed` says that the file's footer was found, and `synced` is the highest offset
+    that the file records as synced to disk.
 
     Records are verified by the checksums of their stored bytes. With `keys`, their data is also
     decrypted and decompressed; `unopened` counts the entries whose key is unknown.
@@ -92,8 +92,8 @@ class SegmentScanner:
         self.index = SegmentIndex(header.first_index)
         self._state = (0, 0, 0)
         self.log_start = LogStart()
-        # This offset is the end of the segment's initial records, the last of which is the first
-        # Raft hard state.
+        # The file offset just after the segment's first hard state record (Raft's term, vote and
+        # commit index). Everything before this offset was written when the file was created.
         self.head_end = 0
         self.end = header.size
         self.previous = header.crc
@@ -134,7 +134,9 @@ class SegmentScanner:
             yield self.end
 
     def resume(self) -> None:
-        """Let the scan continue at the record where it stopped, which has been restored."""
+        """Let the scan of the segment file continue after the damaged record at which the scan
+        stopped has been repaired.
+        """
         self.fault, self._stopped, self._size = "", False, self._files.size(self._fd)
 
     def _stop_scan(self, fault: str) -> None:
@@ -142,7 +144,9 @@ class SegmentScanner:
         self._stopped = True
 
     def _take(self, block: bytes) -> None:
-        """Process the complete records of a block that begins at `end`."""
+        """Verify and index all complete records in a chunk that was read from the segment file at
+        the offset `end`. The scan stops at the first invalid record.
+        """
         view = memoryview(block)
         start = self.end
         at, limit, is_packed = 0, len(block), self._header.packed
@@ -198,8 +202,9 @@ class SegmentScanner:
             self.end = start + at
 
     def _scan_block_record(self, body: memoryview, described: tuple[int, ...], offset: int) -> bool:
-        """Verify and index one BLOCK record, decoding it if its key is known. Returns False if it
-        is invalid.
+        """Verify one block of entries in a compacted Raft log segment, and add the block to the
+        offset index. The block is also decoded, if its encryption key is available. Returns False
+        if the block is invalid.
         """
         kind, entry_type, flags, first, term = described
         last, key_id, keys = self.index.last_index, self._header.key_id, self._keys
@@ -305,10 +310,10 @@ class SegmentScanner:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentTail:
-    """Describes the bytes after the last valid record of the active segment.
+    """What was found after the last valid record of the Raft log's newest segment file.
 
-    `synced` is the highest durable offset that a sync mark among them names, or 0. `bytes` is their
-    length up to the last nonzero byte.
+    `synced` is the highest offset that any sync mark in that part records as synced to disk, or 0.
+    `bytes` is the length of that part, up to its last nonzero byte.
     """
 
     synced: int
@@ -345,10 +350,11 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
 
 
 def read_idle_mark(files: FileSystem, path: Path) -> SyncedMark | None:
-    """Read the sync mark that was written to its own file when the log was last idle.
+    """Read the separate file that records how far the Raft log was synced when the log was last
+    idle.
 
-    The mark's `position` is a segment's sequence number. Returns None if the file is missing, or if
-    a crash left it incomplete.
+    In the returned mark, `position` is the sequence number of the segment file. Returns None if the
+    file is missing, or if a crash left it incomplete.
     """
     try:
         fd = files.open(path)
@@ -385,12 +391,12 @@ def _parse_sync_mark(record: bytes) -> SyncedMark | None:
 
 
 class EntryReader:
-    """Reads entries from one or more runs of records until their total `entry_size` reaches a
-    limit.
+    """Collects Raft log entries from segment files until their total size reaches `max_size`, but
+    always at least one entry.
 
-    The first entry is always returned. Every header and every returned body is verified, and damage
-    raises CorruptRecordError. Data is decrypted and decompressed; a key that is not in `keys`
-    raises SealedLogError.
+    The checksums of all headers and of all returned entries are verified, and damage raises
+    CorruptRecordError. Data is decrypted and decompressed; a key that is not in `keys` raises
+    SealedLogError.
     """
 
     def __init__(self, files: FileSystem, max_size: int, *, keys: Keyring | None = None) -> None:
@@ -399,16 +405,17 @@ class EntryReader:
         self._keys = keys if keys is not None else Keyring()
         self.entries: list[Entry] = []
         self.ends: list[int] = []
-        """The file offset at which each entry's data ends, or 0 if the entry is compressed,
-        encrypted or packed.
+        """For each Raft log entry that was read, the offset in the segment file at which its data
+        ends. The offset is 0 if the entry is stored compressed, encrypted or in a compacted
+        segment.
         """
         self.full = False
 
     def collect_from_block(
         self, block: Block, path: Path, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
-        """Collect entries `lo` to `hi` - 1 from a decoded block, until the size limit is
-        reached.
+        """Add Raft log entries `lo` to `hi` - 1 from a decoded block of a compacted segment to
+        `entries`, stopping early at this reader's size limit.
         """
         term, entry_type, entries = block.place.term, block.place.entry_type, self.entries
         try:
@@ -427,8 +434,9 @@ class EntryReader:
     def read_run(
         self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
-        """Read entries `lo` to `hi` - 1 from a run of an unpacked segment, until the size limit is
-        reached.
+        """Read Raft log entries `lo` to `hi` - 1 from an uncompacted segment file into `entries`,
+        stopping early at this reader's size limit. `run` gives the file offset at which to begin
+        looking.
         """
         offset, at, expected = run.offset, 0, run.first
         block = self._files.pread(fd, HEADER_BYTES if run.large else ENTRY_READ_BYTES, offset)
@@ -477,8 +485,8 @@ class EntryReader:
             self.ends += (0 if flags else offset + at,)
 
     def _data_length(self, fd: int, block: bytes, start: int, offset: int) -> int:
-        """Return the original length of a compressed or encrypted entry, which counts against the
-        limit.
+        """Return the size that a compressed or encrypted Raft log entry has after decoding, because
+        that size is what counts against this reader's size limit.
         """
         length_field = block[start : start + LENGTH_BYTES]
         if len(length_field) < LENGTH_BYTES:

@@ -58,10 +58,13 @@ ENCODED_FORMAT_VERSION = 2
 must refuse them, so that it does not mistake the stored bytes for data.
 """
 PACKED_FORMAT_VERSION = 3
-"""The format version of packed segments, which consist of blocks of entries."""
+"""The format version of compacted (packed) Raft log segment files, which store their entries in
+blocks instead of one record for each entry.
+"""
 _COPIED_SEGMENT_FLAG = 0x100
-"""This bit in the header's version field marks a segment file that was copied from another node.
-Such a header stores `chain_start` in place of its own length.
+"""This bit in the version field of a segment header marks a Raft log file that was copied from
+another node. In place of its own length, such a header stores the original header's checksum, to
+which the file's first record is linked.
 """
 PACKING_TEMP_FILE = "packing.segment"
 """The name of the temporary file into which a Raft log segment is rewritten in compact (packed)
@@ -101,8 +104,8 @@ def segment_name(sequence: int, first_index: int) -> str:
 
 
 def parse_segment_sequence(name: str) -> int | None:
-    """Return the sequence number in a segment's file name, or None if the name is not a
-    segment's.
+    """Return the sequence number in the name of a Raft log segment file, such as 2 for
+    `0000000002-00000000000000004711.segment`, or None for any other file name.
     """
     stem, dot, suffix = name.partition(".")
     sequence, dash, first = stem.partition("-")
@@ -258,10 +261,10 @@ def try_correct_header(files: FileSystem, fd: int) -> bytes | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EntryRunLocation:
-    """A run of consecutive entries in a segment: entry `first` is at `offset`, and the run ends
-    before `stop`.
+    """The location of consecutive Raft log entries in a segment file: the entry with the index
+    `first` is at the file offset `offset`, and the entries end before the index `stop`.
 
-    `large` says that the run is one entry of many pages, so reading ahead is useless.
+    `large` says that there is only one entry, of 64 KiB or more, so reading ahead is useless.
     """
 
     first: int
@@ -271,11 +274,12 @@ class EntryRunLocation:
 
 
 class SegmentIndex:
-    """The sparse index of one segment, or the part of it that one write adds (see `tail`).
+    """A sparse index from Raft log entries to their offsets in one segment file.
 
-    The index consists of points, each an entry index with its file offset. Entries are consecutive
-    from one point to the next, and there is always a point where entries were replaced. The index
-    also records where the term changes.
+    Only some entries, the points, have their offset recorded. Entries are consecutive from one
+    point to the next, and an entry that overwrote earlier entries is always a point. The index also
+    records where the Raft term changes. An object from `tail` holds only the additions of one
+    write.
     """
 
     __slots__ = (
@@ -307,8 +311,8 @@ class SegmentIndex:
         self._since_point = 0
 
     def tail(self) -> "SegmentIndex":
-        """Return an empty index that continues this index, and is later added to it with
-        `merge`.
+        """Return an empty offset index that continues where this segment index ends. A write
+        collects its entries there, unseen by readers, and `merge` then adds them to this index.
         """
         tail = SegmentIndex(self.first_index)
         tail.last_index = self.last_index
@@ -328,9 +332,10 @@ class SegmentIndex:
         return other
 
     def add(self, index: int, term: int, offset: int) -> None:
-        """Index the entry record at `offset`.
+        """Add the Raft log entry that is stored at the file offset `offset` to this segment's
+        sparse index.
 
-        An `index` at or below `last_index` replaces that entry and all later entries.
+        An `index` at or below `last_index` overwrites that entry and all later entries.
         """
         replaces = index <= self.last_index
         assert replaces or index == self.last_index + 1, (index, self.last_index)
@@ -364,8 +369,8 @@ class SegmentIndex:
         self.last_index += count - 1
 
     def merge(self, tail: "SegmentIndex") -> None:
-        """Extend this segment index with the offsets and terms of newly written entries, which were
-        collected in an index from `tail`.
+        """Add the file offsets and terms of newly written Raft log entries to this segment's index.
+        `tail` is the separate index in which the write has collected them.
         """
         if tail.cut is not None:
             self._drop_points_from(tail.cut)
@@ -379,15 +384,16 @@ class SegmentIndex:
         self._since_point = tail._since_point  # noqa: SLF001 - same class
 
     def shortened(self, stop: int) -> "tuple[SegmentIndex, int] | None":
-        """Find an offset at which the segment can be truncated without losing entries before
-        `stop`.
+        """Find a file offset at which this Raft log segment can be truncated while keeping all
+        entries below the index `stop`.
 
-        Returns the shortened index and that offset, or None if there is no such offset.
+        Returns the offset index of the truncated file and that offset, or None if there is no such
+        offset.
         """
         for at in range(bisect_right(self.points, stop - 1), len(self.points)):
             point = self.points[at]
-            # Do not truncate where a term begins, because entries that were later replaced may lie
-            # just before that offset.
+            # Do not truncate the file where a new Raft term begins. The records just before that
+            # offset may be overwritten entries, which would become part of the log again.
             if point not in self.term_starts:
                 other = self.copy()
                 other._drop_points_from(point)  # noqa: SLF001 - same class
@@ -404,8 +410,8 @@ class SegmentIndex:
             self.terms.pop()
 
     def term(self, index: int) -> int:
-        """Return an entry's term. An index from `tail` only knows the entries that were added to
-        it.
+        """Return the Raft term of log entry `index`. The entry must have been added to this very
+        index object, which matters for the partial indexes that `tail` returns.
         """
         at = bisect_right(self.term_starts, index) - 1
         assert at >= 0, index
@@ -478,12 +484,13 @@ def _to_little_endian(values: "array[int]") -> "array[int]":
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Segment:
-    """One segment of an open log, shared by the writer and the readers.
+    """One segment file of an open Raft log, shared by the log's writer and its readers.
 
-    `index` is None for a closed segment whose index is not loaded. `end` is the offset at which the
-    records end, as last published for the active segment. `file_bytes` is the size that counts
-    against the reserve. Packing changes `header`, `index`, `file_bytes` and `former` together,
-    under the readers' lock; `end` stays, because only an unpacked segment needs it.
+    `index` maps entries to file offsets, and is None for a closed segment whose index is not
+    loaded. `end` is the offset at which the records end, as last published to readers. `file_bytes`
+    is the size that counts against `reserve-data-size`. Compacting the segment changes `header`,
+    `index`, `file_bytes` and `former` together, under the readers' lock; `end` stays, because only
+    an uncompacted segment needs it.
     """
 
     path: Path
@@ -506,8 +513,9 @@ class Segment:
 
 
 def is_complete(header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader) -> bool:
-    """Return whether `index` and `end` cover a whole closed segment, according to the next
-    segment's header.
+    """Return whether the records found in a closed Raft log segment reach as far as the next
+    segment's header, `after`, says they must. `index` and `end` describe the records that were
+    found.
     """
     if header.packed:
         return index.last_index >= after.first_index - 1

@@ -85,10 +85,12 @@ def unpack_snapshot(snapshot: Snapshot) -> tuple[Members, bytes]:
 def finish_interrupted_snapshot(
     directory: DataDirectory, database: StateStore, log: LogStore
 ) -> Snapshot | None:
-    """Finish a snapshot installation that a crash interrupted, and return that snapshot or None.
+    """Finish installing a Raft snapshot if a crash interrupted the installation. Returns that
+    snapshot, or None if no installation was pending.
 
-    Call this at start, before anything else reads the log or the database. This call blocks.
-    Nothing was acknowledged after the installation began, so later entries may safely be dropped.
+    Call this at startup, before anything else reads the Raft log or the database. This call blocks.
+    The node acknowledged nothing after the installation began, so later entries may safely be
+    dropped.
     """
     snapshot = database.installing()
     if snapshot is None:
@@ -111,8 +113,9 @@ def finish_interrupted_snapshot(
 
 
 def write_start_file(directory: DataDirectory, snapshot: Snapshot) -> None:
-    """Durably write the `log-start` file, with the state just before the log's new start.
-    Blocks.
+    """Write and sync the `log-start` file, a snapshot of the relay state just before the Raft log's
+    new first entry. The database can then be rebuilt although older entries are purged. This call
+    blocks.
     """
     directory.write_file(LOG_START_FILE, _encode_log_start_file(snapshot))
 
@@ -165,7 +168,9 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
     if not start:
         return (
             not identity.former_ids
-        )  # After a forced new cluster, the log lacks the current cluster id.
+            # A Raft log that was never purged is enough to rebuild the database, except after
+            # `--force-new-cluster`, because the log's entries then lack the current cluster id.
+        )
     kept = _read_log_start(directory)
     return kept is not None and start <= kept.index
 

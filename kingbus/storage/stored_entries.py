@@ -121,24 +121,22 @@ class StoredEntries:
             return list(zip(self._segments, self._starts[1:], strict=False))
 
     def outline(self) -> tuple[LogStart, list[tuple[SegmentHeader, int, int]]]:
-        """Return the log's start, and for each segment its header, the first index after it and its
-        size.
+        """Return where the Raft log starts, and for each segment file, oldest first: its header,
+        the first log index after the segment, and its size in bytes.
         """
         with self._lock:
             pairs = zip(self._segments, (*self._starts[1:], self._last_index + 1), strict=True)
             return self._log_start, [(each.header, stop, each.file_bytes) for each, stop in pairs]
 
     def open_segment(self, header: SegmentHeader) -> int | None:
-        """Open the segment with a header from `outline`, or return None if it was rewritten or
-        removed.
+        """Open the Raft log segment file that has this `header`, which `outline` returned earlier,
+        and return its descriptor.
 
-        Raises OSError.
+        Returns None if the file has been rewritten or removed since. Raises OSError.
         """
         with self._naming:
             path = next((each.path for each in self._segments if each.header is header), None)
             return None if path is None else self._files.open(path)
-
-    # Damage
 
     @property
     def damage(self) -> str:
@@ -204,8 +202,6 @@ class StoredEntries:
         finally:
             self._files.close(fd)
 
-    # Reading
-
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
         """Return entries `lo` to `hi` - 1, up to `max_size`, from the cache if possible and else
         from disk.
@@ -219,8 +215,8 @@ class StoredEntries:
             return self.read_until_damage(lo, hi, max_size)
 
     def read_until_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """Read entries like `read`, but stop before damage. Raises only if the first entry is
-        damaged.
+        """Read Raft log entries `lo` to `hi` - 1 from disk, up to `max_bytes`, but stop before the
+        first damaged entry. Raises CorruptRecordError only if entry `lo` itself is damaged.
         """
         reader = EntryReader(self._files, max_bytes, keys=self.keys)
         try:
@@ -259,8 +255,9 @@ class StoredEntries:
         return self.read(lo, min(hi, run.stop), ENTRY_RUN_BYTES_MAX)
 
     def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
-        """Read entries like `read`, and also return the end offset of each entry's data for
-        `read_tails`.
+        """Read Raft log entries from disk like `read`, and also return the file offset at which
+        each entry's data ends. With these offsets, `read_tails` can later read just the entries'
+        payloads.
         """
         reader = self._read(lo, hi, max_bytes)
         return reader.entries, reader.ends
@@ -268,13 +265,14 @@ class StoredEntries:
     def read_tails(
         self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
     ) -> bytes | None:
-        """Read the last `lengths` bytes (the tails) of the entries at the ascending `indexes`,
-        concatenated.
+        """Read the payloads (the MySQL packets at the end) of the Raft log entries at the ascending
+        `indexes`, and return them concatenated.
 
-        The bytes are not verified. They are wrong if `lengths` are not those of whole tails, or if
-        a segment was rewritten since `read_with_offsets` returned the offsets `places`. A packed
-        segment needs no offsets. Returns None if the caller must use `read` instead. This call
-        blocks, is thread-safe, and raises like `read`.
+        `lengths` are the sizes of the whole payloads. `places` are the file offsets at which the
+        entries end, from `read_with_offsets`; a compacted segment needs no offsets. No checksum is
+        verified, and the bytes are wrong if a length is wrong or a segment was rewritten since the
+        offsets were taken. Returns None if the caller must use `read` instead. This call blocks, is
+        thread-safe, and raises like `read`.
         """
         parts: list[Bytes] = []
         first = 0
@@ -308,8 +306,9 @@ class StoredEntries:
             last = indexes.item(stop - 1)
             is_first, is_last = index == run.first, last == run.stop - 1
             if not header.transforms and (is_first or is_last) and last - index == stop - 1 - first:
-                # The tails are contiguous at one end of the block, so the block need not be
-                # decoded.
+                # The wanted payloads lie next to each other at the start or end of a block that is
+                # neither compressed nor encrypted. So read them straight from the file, without
+                # decoding the block.
                 size = ends.item(stop - 1) - ends.item(first) + lengths.item(first)
                 parts.append(read_plain_tails(self._files, fd, run, size, last=is_last))
             else:
@@ -346,8 +345,9 @@ class StoredEntries:
     def _locate_entry_run(
         self, segment: Segment, at: int
     ) -> tuple[SegmentHeader, ReplacedFile, EntryRunLocation]:
-        """Return a consistent header, file and run for the entry `at`, even while the segment is
-        being packed.
+        """Return the segment header, the file handle and the file offset for reading Raft log entry
+        `at`. All three belong to the same version of the file, even if the segment is being
+        rewritten concurrently.
         """
         while True:
             with self._lock:
@@ -362,11 +362,12 @@ class StoredEntries:
                     return header, segment.former, index.locate(at)
 
     def stored(self, index: int) -> StoredEntry | None:
-        """Locate an already verified entry in its file, so that it can be sent without being read.
+        """Return the location of Raft log entry `index` on disk, so that its data can be sent to a
+        replica with `sendfile`.
 
-        This call never blocks. Returns None if the caller must use `read`: the entry is unverified
-        or removed, its segment is damaged, packed or may be compressed or encrypted, or the
-        segment's index is not cached.
+        This call never blocks. Returns None if the caller must use `read` instead: the entry is
+        purged or its checksum not yet verified; its segment is damaged, compacted, or may be
+        compressed or encrypted; or the segment's offset index is not cached.
         """
         with self._lock:
             if index not in self._checked:
@@ -396,8 +397,6 @@ class StoredEntries:
             index=index,
         )
 
-    # Segments and their indexes
-
     def replace_segment(
         self, segment: Segment, new: Path, *, header: SegmentHeader, index: SegmentIndex, stop: int
     ) -> bool:
@@ -411,8 +410,9 @@ class StoredEntries:
         with self._naming:
             if (segment, stop) not in self.closed_segments():
                 return False
-            # Keep the old file open. It is closed on return, outside the locks, or when its last
-            # reader finishes.
+            # Keep the old segment file open for readers that still have offsets into that file. The
+            # file is closed when its last reader finishes or, without readers, when this method
+            # returns and holds no lock.
             former = segment.former
             former.keep(self._files, segment.path)
             try:
@@ -422,8 +422,9 @@ class StoredEntries:
                 raise
             self._pool.drop(segment.path)
             with self._lock:
-                # Readers detect the new file by the header object's identity, so copy the header
-                # even if a repair left its value unchanged.
+                # Always install a new header object, even if a repair left its values unchanged.
+                # Readers notice that the segment file was replaced by comparing the header objects
+                # with `is`.
                 segment.header, segment.index, segment.former = (
                     replace(header),
                     index,
@@ -469,10 +470,11 @@ class StoredEntries:
 
     @contextmanager
     def _borrow_descriptor(self, segment: Segment, former: ReplacedFile) -> Iterator[int]:
-        """Yield a descriptor of the segment's file, or of the replaced file that `former` keeps
-        open.
+        """Yield a descriptor for reading a Raft log segment file. If the file was rewritten
+        meanwhile, yield the descriptor of the old file, which `former` keeps open.
 
-        Damage found in the block is recorded. Raises CompactedError if the segment was removed.
+        Corruption found inside the `with` block is recorded for repair. Raises CompactedError if
+        the segment was purged.
         """
         try:
             with self._pool.use(segment.path) as fd:

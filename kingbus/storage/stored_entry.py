@@ -1,9 +1,10 @@
-"""Locates one entry's data in its segment file, so that the data can be sent without being read.
+"""Locates a Raft log entry's data in its segment file, so that the data can be sent to a replica
+with `sendfile`.
 
-The record is found by following the headers from the start of its run. Each header is verified, so
-a wrong offset is noticed before any data is used. `checked.py` tracks whether the body is intact.
-Compressed, encrypted and packed data always has to be read. This module must not depend on what the
-data is or where it is sent.
+The search starts at the nearest offset in the segment's sparse index, and follows the record
+headers from there. Each header's checksum is verified, so a wrong offset is noticed before any data
+is used. `checked.py` tracks whether the data itself is intact. Compressed, encrypted and compacted
+data cannot be sent this way. This module must not depend on what the data is or where it is sent.
 """
 
 from collections.abc import Iterator
@@ -26,15 +27,16 @@ from kingbus.storage.record import (
 __all__ = ["StoredEntry"]
 
 SEARCHED_RECORDS_MAX: Final = 1024
-"""The maximum number of records to search for an entry. A run has at most 128 entries, each of
-which may follow a sync mark and a hard state.
+"""The maximum number of record headers that are read to find one Raft log entry, starting from the
+nearest indexed offset. Indexed offsets are at most 128 entries apart, and each entry may come with
+two other records.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredEntry:
-    """The location of entry `index` in the segment `path`, within a run whose entry `first` is at
-    `offset`.
+    """Where to find Raft log entry `index` in the segment file `path`. The search starts at the
+    file offset `offset`, which holds the earlier or same entry `first`.
     """
 
     files: FileSystem

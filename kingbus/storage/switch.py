@@ -61,8 +61,8 @@ class AtomicFileChanges:
 
 
 def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
-    """Perform the changes that a `AtomicFileChanges` listed in the data directory, if there is such
-    a list.
+    """Carry out the renames, writes and removals that `AtomicFileChanges` has recorded in the data
+    directory `root`, if any are pending. This also completes changes that a crash interrupted.
 
     Raises OSError or CorruptRecordError.
     """

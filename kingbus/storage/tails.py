@@ -1,9 +1,9 @@
-"""Reads the tails of many small entries from a segment, with one read for each group of nearby
-entries.
+"""Reads the payloads of many small Raft log entries from a segment file, with one read for each
+group of nearby entries.
 
-A tail is the end of an entry's data, such as the packets of a batch. Nothing is verified here: the
-caller has one checksum for all tails, and reads the entries themselves if the checksum does not
-match.
+A payload (or tail) is the end of an entry's data, such as the MySQL packets after the metadata.
+Nothing is verified here: the caller has one checksum for all payloads, and reads the whole entries
+if that checksum does not match.
 """
 
 from collections.abc import Iterator
@@ -21,8 +21,8 @@ MERGED_READ_GAP_BYTES_MAX: Final = 32 << 10
 apart, because reading the gap costs no more than another read.
 """
 TARGET_READ_BYTES: Final = 512 << 10
-"""The approximate size of one read, small enough to stay in the processor's cache while the tails
-are extracted.
+"""The payloads of small Raft log entries are read from disk in chunks of about this size. A chunk
+this small stays in the CPU cache while the payloads are copied out of it.
 """
 
 

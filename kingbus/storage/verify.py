@@ -116,7 +116,12 @@ def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Itera
 def _check_segment_end(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner, after: Segment | None
 ) -> int:
-    """Check that a scanned segment ends correctly, and return the size of its unsynced tail."""
+    """Check that a scanned Raft log segment file ends correctly, and raise CorruptRecordError if
+    not.
+
+    Returns the number of bytes that an interrupted write left at the end of the newest segment, and
+    0 for any other segment.
+    """
     if after is None:
         tail = check_tail(files, fd, segment, replay)
         return tail.cut_bytes if tail is not None else 0

@@ -16,25 +16,31 @@ from kingbus.storage.files import FileSystem, is_out_of_disk_space, write_all
 __all__ = ["SegmentZeroFiller"]
 
 ZERO_FILL_BYTES_MAX: Final = 512 << 10
-"""Zeros are written up to the next multiple of this size. A longer stretch would save few more
-journal commits, and would further delay the one sync that carries its zeros."""
+"""To make syncs faster, the Raft log's file is filled with zeros ahead of its end, up to the next
+multiple of this size. A larger step would save few more commits of the file system's journal, and
+would further slow the one sync that writes the zeros.
+"""
 ZERO_FILLS_PER_SEGMENT_MIN: Final = 4
 SMALL_WRITE_BYTES_MAX: Final = 64 << 10
-"""No zeros are written after a write above this size, because writing every byte twice would cost
-more than the journal's commit.
+"""The Raft log's file is pre-filled with zeros, which speeds up later syncs, only after writes of
+at most this size. For larger writes, writing every byte twice costs more than the faster sync
+saves.
 """
 SMALL_WRITES_AFTER_LARGE: Final = 8
-"""After a large write, this many small writes in a row get no zeros. A member that catches up makes
-small writes between its large ones, for example of a new commit index."""
+"""After a large write to the Raft log, pre-filling the file with zeros pauses for this many small
+writes. A node that is catching up makes a few small writes, such as a new commit index, between its
+large writes, and would gain nothing from the zeros.
+"""
 
 _ZEROS: Final = memoryview(bytes(ZERO_FILL_BYTES_MAX))
 
 
 class SegmentZeroFiller:
-    """Writes the zeros of the active segment. With `is_enabled` false, none are ever due.
+    """Fills the Raft log's current segment file with zeros ahead of the log's end, so that later
+    syncs need not wait for the file system's journal. Does nothing unless `is_enabled`.
 
-    Only the appender uses this object, in the thread that writes the records, between a write and
-    its sync. Zeros begin where that write ended, so they cannot overwrite a record of the log.
+    Only the `Appender` uses this object, in its writing thread, between a write and its sync. The
+    zeros begin where that write ended, so they cannot overwrite a record of the log.
     """
 
     def __init__(self, files: FileSystem, *, segment_bytes: int, is_enabled: bool) -> None:
@@ -43,8 +49,8 @@ class SegmentZeroFiller:
         self._stretch_bytes = min(ZERO_FILL_BYTES_MAX, segment_bytes // ZERO_FILLS_PER_SEGMENT_MIN)
         self._small_writes_to_skip = 0
         self.due_after = 0
-        """A write to the Raft log that ends beyond this file offset must call `extend` before its
-        sync, to write more zeros ahead of the log's end.
+        """The file offset up to which the Raft log's current segment is filled with zeros. After a
+        write that ends beyond this offset, the writer must call `extend` before it syncs.
         """
         self.begin_segment()
 
@@ -55,12 +61,12 @@ class SegmentZeroFiller:
         self.due_after = 0 if self._is_enabled else sys.maxsize
 
     def extend(self, fd: int, *, synced: int, end: int) -> None:
-        """Write zeros from `end` to the end of its stretch, unless the log is getting large writes.
+        """Fill the Raft log's segment file with zeros from `end` up to the next step boundary,
+        unless the log is currently getting large writes.
 
         `end` is the offset after the segment's last record, and the records from `synced` on are
-        about to be synced. The file never grows, so the zeros take no space that is not already
-        the segment's. If the disk is full nevertheless, the stretch stays without zeros. Any other
-        OSError is raised, as it is for a record.
+        about to be synced. The file never grows, so the zeros take no new disk space. If the disk
+        is full nevertheless, the zeros are skipped. Any other OSError is raised.
         """
         if end - synced > SMALL_WRITE_BYTES_MAX:
             self._small_writes_to_skip = SMALL_WRITES_AFTER_LARGE

@@ -1,8 +1,7 @@
-"""Sends a call, a request with a reply, to a member.
+"""The client side of calls (RPC requests with a reply) between kingbus nodes.
 
-This is the caller's side. It also works for a node that is not a member yet and only knows an
-address. This module must not depend on what the methods mean, or on which connections are kept
-(kept_connections.py).
+A node that is not a cluster member yet, and only knows an address, can make calls too. This module
+must not depend on what the methods mean, or on which connections are reused (kept_connections.py).
 """
 
 import ssl
@@ -33,7 +32,8 @@ from kingbus.transport.errors import (
 )
 from kingbus.transport.hello import Lane, Refusal
 
-# This equals the admin API's limit, because members forward its requests as calls.
+# The size limit for a request between nodes equals that of the admin API, because nodes forward
+# admin requests to each other.
 BODY_BYTES_MAX = 1 << 20
 # This timeout is generous, because connecting takes milliseconds in a cluster's network.
 DIAL_SECONDS_MAX = 2.0
@@ -41,7 +41,9 @@ DIAL_SECONDS_MAX = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallReply:
-    """A reply; `status` is 200 or an HTTP-like code explained by `message`."""
+    """The reply to a request that this node sent to another kingbus node. `status` is 200 on
+    success, and otherwise an HTTP-like error code that `message` explains.
+    """
 
     status: int
     message: str = ""
@@ -66,12 +68,13 @@ async def call_url(
     dial: Dial = dial,
     keep: Callable[[Connection], bool] | None = None,
 ) -> CallReply:
-    """Call the member at a peer URL, and return its reply.
+    """Connect to the kingbus node at a peer URL, send one request for `method`, and return the
+    reply.
 
-    If the member accepts further calls, the connection is passed to `keep`, which may return False
-    to decline it. Raises HelloRefusedError if the member refuses the connection, and
+    If the node accepts further requests, the connection is offered to `keep` for reuse, which may
+    return False to decline. Raises HelloRefusedError if the node refuses the connection, and
     PeerUnreachableError if there is no connection, no reply in time, or an invalid reply. Unless
-    the error says that the request was not sent, the member may have received it.
+    the error says that the request was not sent, the node may have received the request.
     """
     seconds = min(timeout_seconds, DIAL_SECONDS_MAX)
     was_sent = False
@@ -119,11 +122,11 @@ async def greet(
     reply = parse_body(peer_pb2.HelloReply(), frame.body)
     if frame.type is not FrameType.HELLO_REPLY:
         raise FrameError(f"{frame.type.name} was received instead of a reply to the hello")
-    # Check the certificate only after the hello, so that the other side can log who connected to it
-    # by mistake.
+    # Check that the peer's certificate names the intended cluster member only after the handshake
+    # message was sent. A node that was dialled by mistake can then log who connected.
     problem = connection.doubt(hello, reply) if connection.doubt is not None else ""
-    # A node that is told that it was removed stops for good, so it believes that only from a peer
-    # with a valid certificate.
+    # A node shuts down for good when told that it was removed from the cluster. So believe that
+    # refusal only if the peer's certificate is valid, and otherwise report the certificate problem.
     if not reply.accepted and not (problem and reply.code == Refusal.REMOVED):
         raise HelloRefusedError(reply.code, reply.reason)
     if problem:

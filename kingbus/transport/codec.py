@@ -25,7 +25,9 @@ from kingbus.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.transport.errors import FrameError
 
 PROTOCOL = 1
-"""The version of the wire format; a hello with another one is refused."""
+"""The version of the wire protocol between kingbus nodes. A peer that announces another version is
+refused.
+"""
 
 _FRAME_HEADER_STRUCT = struct.Struct("<IBI")
 _LENGTH_AND_TYPE_STRUCT = struct.Struct("<IB")
@@ -36,17 +38,21 @@ _CHECKSUMMED_PREFIX_STRUCT = struct.Struct("<IBI")
 FRAME_HEADER_BYTES = _FRAME_HEADER_STRUCT.size
 
 ENTRY_BYTES_MAX = (16 << 20) + (2 << 20)
-"""The largest entry: a packet of MySQL's maximum size, plus the description of its batch."""
+"""The maximum size of a Raft log entry that is sent between nodes: one MySQL packet of the maximum
+size (16 MiB), plus 2 MiB for the entry's metadata.
+"""
 APPEND_BYTES_MAX = ENTRY_BYTES_MAX + (1 << 20)
-"""The largest append frame: one entry of maximum size with its header, or about 1 MiB of
-entries.
+"""The maximum size of a frame with a Raft append message, which carries either one log entry of
+maximum size with its header, or about 1 MiB of smaller entries.
 """
 URGENT_BYTES_MAX = 1 << 20
 """The largest frame on the peer connection that carries votes, heartbeats and responses. These are
 far below a kilobyte, so the limit only restricts a faulty peer.
 """
 CALL_BYTES_MAX = (1 << 20) + 4096
-"""The largest call frame: a body of 1 MiB, as the admin API allows, with its envelope."""
+"""The maximum size of a frame with a request or reply between nodes: a body of 1 MiB, as the admin
+API allows, plus room for the method name and status.
+"""
 HELLO_BYTES_MAX = 16 << 10
 PROBE_BYTES_MAX = 256
 
@@ -309,11 +315,12 @@ def decode_message(body: memoryview) -> Message:
 
 
 def decode_steady(frame: bytes) -> Message | None:
-    """Decode exactly one frame quickly, if it holds a message of the steady path.
+    """Decode a buffer that holds exactly one frame, as a fast path for the most common Raft
+    messages.
 
-    Such messages are an append of at most one ordinary entry, a heartbeat, and the answer to
-    either. Returns None for everything else, including frames that `FrameBuffer` and
-    `decode_message` would refuse.
+    These messages are an append of at most one ordinary entry, a heartbeat, and the response to
+    either. Returns None for anything else, including invalid frames; the caller then uses
+    `FrameBuffer` and `decode_message`.
     """
     try:
         length, number, checksum, head_bytes = _MESSAGE_PREFIX_STRUCT.unpack_from(frame)

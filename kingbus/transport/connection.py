@@ -51,10 +51,10 @@ class Connection:
         *,
         doubt: Callable[[peer_pb2.Hello, peer_pb2.HelloReply], str] | None = None,
     ) -> None:
-        """Wrap a connected stream.
+        """Wrap a connected stream to another kingbus node.
 
-        `doubt` checks the other side's identity. It returns why the other side is not the receiver
-        named in a hello, or "" if it is.
+        `doubt` verifies that node's identity: given the handshake message and its reply, the
+        function returns why the node is not the intended cluster member, or "" if it is.
         """
         self._stream = stream
         self.tls = stream if isinstance(stream, TlsStream) else None
@@ -75,7 +75,9 @@ class Connection:
 
     @property
     def shown(self) -> bytes:
-        """The other side's certificate, perhaps not verified."""
+        """The TLS certificate (DER) that the peer presented, even if the certificate was not
+        verified. Empty without TLS.
+        """
         return self._stream.shown if isinstance(self._stream, TlsStream) else b""
 
     async def receive_into(self, space: memoryview) -> int:
@@ -89,14 +91,18 @@ class Connection:
         return len(data)
 
     async def wait_readable(self) -> None:
-        """Wait for data or the end of the stream; for ever if the stream cannot tell."""
+        """Wait until the peer sends data or closes the connection. For a stream that is not a
+        socket, this cannot be detected, and the call waits forever.
+        """
         if isinstance(self._stream, (trio.SocketStream, TlsStream)):
             await trio.lowlevel.wait_readable(self._stream.socket)
         else:
             await trio.sleep_forever()
 
     async def send(self, buffers: Sequence[Buffer], *, stall_seconds: float) -> None:
-        """Send everything. Raises trio.TooSlowError when nothing is sent for `stall_seconds`."""
+        """Send all of `buffers` to the peer. Raises trio.TooSlowError if no progress is made for
+        `stall_seconds`.
+        """
         rest = list(buffers)
         while rest:
             with trio.fail_after(stall_seconds):

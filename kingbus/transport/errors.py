@@ -16,7 +16,9 @@ class ConnectionEndedError(TransportError):
 
 
 class HelloRefusedError(TransportError):
-    """The other side refused this member; `code` is one of hello.Refusal's."""
+    """Raised if another node refuses this node's connection during the handshake. `code` is one of
+    the constants in `hello.Refusal`.
+    """
 
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(f"refused ({code}): {reason}")
@@ -24,10 +26,11 @@ class HelloRefusedError(TransportError):
 
 
 class PeerUnreachableError(TransportError):
-    """There is no connection to a peer, or the connection broke or timed out.
+    """Raised if another node cannot be connected to, or the connection breaks or times out.
 
-    If the call `was_sent`, it is unknown whether it arrived; otherwise it did not. With `is_down`
-    the peer's host refused the connection, so the process is not running.
+    If `was_sent` is true, the request may have reached the node; otherwise it certainly did not.
+    `is_down` says that the node's host refused the connection, so the kingbus process is not
+    running there.
     """
 
     def __init__(self, message: str, *, was_sent: bool = False, is_down: bool = False) -> None:

@@ -1,9 +1,10 @@
-"""Decides whether to accept the hello with which every peer connection begins.
+"""Decides whether to accept a connection from another node, based on the handshake message (the
+hello) with which every such connection begins.
 
-The decision uses the membership that this node has applied. The order of the checks matters: a
-sender is told that it was removed only after it has named this cluster. An unknown sender is
-refused only if this member's membership is at least as new as the sender's, because otherwise the
-sender may be a leader that was added since. This module must not depend on sockets.
+The decision uses the cluster membership that this node has applied. The order of the checks
+matters: a sender is told that it was removed only after it has named this cluster. An unknown
+sender is refused only if this node's membership is at least as new as the sender's, because
+otherwise the sender may be a leader that was added since. This module must not depend on sockets.
 """
 
 from dataclasses import dataclass
@@ -19,7 +20,9 @@ PEER_URLS_MAX = 16  # This limit is far above the number of addresses that a mac
 
 
 class Lane(Enum):
-    """The purpose of a peer connection. Each lane has a connection of its own."""
+    """The kinds of traffic between two nodes. Each kind (a lane) uses its own connection, so that
+    large log entries do not delay votes and heartbeats.
+    """
 
     URGENT = "urgent"
     """The peer connection for votes, heartbeats and responses, none of which takes long to send."""
@@ -32,7 +35,7 @@ class Lane(Enum):
 
 
 class Refusal:
-    """The codes with which a HelloReply refuses a connection."""
+    """The reason codes with which a node refuses another node's connection during the handshake."""
 
     VERSION = "version"
     CLUSTER = "cluster-mismatch"
@@ -47,12 +50,13 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """The decision on a hello: accepted, or refused with a code and a reason.
+    """The decision on another node's handshake message: accepted, or refused with a code and a
+    reason.
 
-    `is_member` is true if the sender is a member, as far as this node knows. `is_remote` marks a
-    member that is not in this node's membership yet, and can be dialled at `peer_urls`.
-    `is_newcomer` marks a member that was added but has never taken part, and may only request what
-    it needs to start.
+    `is_member` is true if the sender is a cluster member, as far as this node knows. `is_remote`
+    marks a member that is not in this node's membership list yet, and can be dialled at
+    `peer_urls`. `is_newcomer` marks a member that was added but has never taken part, and may only
+    request what it needs to start.
     """
 
     lane: Lane | None = None
@@ -74,7 +78,9 @@ class Verdict:
         return self.lane is Lane.CALL and self.is_member
 
     def reply(self) -> peer_pb2.HelloReply:
-        """Build the reply that tells the hello's sender this decision."""
+        """Build the handshake reply that tells the connecting node whether its connection is
+        accepted, and if not, why.
+        """
         return peer_pb2.HelloReply(
             accepted=self.accepted,
             code=self.code,
@@ -84,10 +90,11 @@ class Verdict:
 
 
 def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict:
-    """Decide whether this member accepts the sender of a hello, given its membership `cluster`.
+    """Decide whether to accept a connection from another node, given that node's handshake message
+    and this node's view of the cluster membership.
 
-    A call may come from a node that does not know the cluster yet, and sends 0 for the ids that it
-    does not know. Which methods such a node may call is checked elsewhere.
+    A node that does not know the cluster yet may connect to send a request, with 0 for the ids that
+    it does not know. Which methods such a node may call is checked elsewhere.
     """
     if hello.protocol != PROTOCOL:
         return Verdict(

@@ -20,8 +20,9 @@ from kingbus.transport.errors import PeerUnreachableError
 IDLE_SECONDS_MAX: Final = 15.0
 """An unused connection is closed after this time. Even idle members call every few seconds."""
 ANSWERING_SECONDS_MAX: Final = 60.0
-"""How long the answering side waits for the next call. This exceeds IDLE_SECONDS_MAX, so that it
-rarely closes a connection while a call is being sent.
+"""How long a node keeps a peer's connection open while waiting for the next request. This is longer
+than the caller's `IDLE_SECONDS_MAX`, so that the connection is rarely closed just as a request is
+being sent.
 """
 CONNECTIONS_MAX: Final = 16
 """The most idle connections that are kept to one member. A bulk copy of that member's files uses
@@ -37,10 +38,11 @@ class _KeptConnection:
 
 
 class KeptConnections:
-    """Holds the unused connections to each member, until they are idle or the member closes them.
+    """A pool of open connections to other cluster members, for reuse by later requests.
 
-    A call takes the connection that was used last, so that surplus connections become idle. They
-    are watched in `nursery`; without one, none is kept.
+    A connection is closed when it has been unused for too long, or when the member closes it. A
+    request takes the most recently used connection, so that surplus connections expire. Tasks in
+    `nursery` watch the connections; without a nursery, no connection is pooled.
     """
 
     def __init__(self) -> None:
@@ -97,7 +99,9 @@ class KeptConnections:
         return reply
 
     def renew(self) -> None:
-        """Close all connections, busy ones after their call, to authenticate both sides again."""
+        """Close all pooled connections to other members, so that new connections must authenticate
+        again. A connection that is in use is closed after its current request.
+        """
         self._renewals += 1
         for kept in chain.from_iterable(self._kept.values()):
             kept.scope.cancel()
@@ -110,7 +114,9 @@ class KeptConnections:
                 del self._kept[member_id]
 
     async def _close_when_idle(self, member_id: int, kept: _KeptConnection) -> None:
-        """Close the connection when it was idle for long, or as soon as unexpected data arrives."""
+        """Watch a pooled connection to another member, and close the connection after
+        `IDLE_SECONDS_MAX` without use, or as soon as the member closes it or sends unexpected data.
+        """
         if kept.is_taken:
             return
         try:

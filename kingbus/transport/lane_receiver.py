@@ -1,4 +1,6 @@
-"""Reads the messages of one incoming lane and passes them to the node. Answers its probes."""
+"""Reads the Raft messages that arrive on one connection from another node, and passes them to this
+node's Raft layer. Also answers the peer's liveness probes.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -23,18 +25,21 @@ from kingbus.transport.errors import FrameError
 from kingbus.transport.hello import Lane
 from kingbus.transport.peer import Link, Peer
 
-# The read timeout is lengthened by this factor, so that not every message has to reset the timer.
+# The timer that closes a silent peer connection is set slightly too late, by this factor. Most
+# arriving messages then need not reset the timer.
 _READ_TIMEOUT_SLACK_FACTOR = 1.02
 _FORWARDED_MESSAGE_TYPES = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
-"""The message types that a former leader may forward with another member's id as the sender.
+"""The Raft message types that a former leader may forward with another member's id as the sender.
 
-Such forwarded messages are dropped as if they were lost. Closing the connection would cut the new
-leader off from a voter just as it begins.
+Such forwarded messages are silently dropped. For any other type, a wrong sender closes the
+connection; here that would cut the new leader off from a voter just after the election.
 """
 
 
 class LaneReceiver:
-    """Reads one connection from the peer `sender` to this member, `receiver`. `run` it once."""
+    """Reads the Raft messages on one incoming connection from the cluster member `sender` to this
+    member, `receiver`. Call `run` only once.
+    """
 
     def __init__(
         self,
@@ -69,8 +74,9 @@ class LaneReceiver:
         with self._scope:
             while True:
                 if tls is not None and tls.is_empty and not buffer.pending_bytes:
-                    # Read without waiting for space in the Raft inbox, because this read happens
-                    # only when the event loop is idle and has emptied the inbox.
+                    # This read may deliver a message without checking that Raft's queue of incoming
+                    # messages has room. That is safe because the read runs only when the event loop
+                    # is idle, and so has emptied that queue.
                     if await idle_reads.wait_readable(tls.socket.fileno(), self._read_tls_record):
                         self._read_tls_record()
                     count, self._undecoded = self._undecoded, 0
@@ -87,10 +93,11 @@ class LaneReceiver:
         raise trio.TooSlowError
 
     def _read_tls_record(self) -> bool:
-        """Read one TLS record, and deliver it at once if it is a single small append, a heartbeat
-        or an answer to either.
+        """Read one TLS record from the peer, and pass it to Raft at once if it holds a single
+        common message: a small append, a heartbeat, or the response to either.
 
-        Any other record is left in the buffer. Returns True if nothing remains to be handled.
+        Any other record is left in the receive buffer for the general decoder. Returns True if no
+        received data remains to be handled.
         """
         tls = self._connection.tls
         assert tls is not None
@@ -104,8 +111,8 @@ class LaneReceiver:
         return tls.is_empty
 
     async def _handle_received_frames(self, count: int) -> bool:
-        """Handle the frames that `count` new bytes complete, and return whether any was a
-        message.
+        """Process `count` newly received bytes from the peer: pass complete Raft messages on, and
+        answer liveness probes. Returns whether any Raft message was passed on.
         """
         messages: list[Message] = []
         probes: list[Frame] = []

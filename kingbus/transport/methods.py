@@ -24,18 +24,19 @@ CallHandler = Callable[[int, bytes], Awaitable[bytes]]
 and returns the reply's body.
 """
 NewcomerCheck = Callable[[int, bytes], Awaitable[None]]
-"""A check that takes a caller's id and the request's body, and raises CallRefusedError to
-refuse.
+"""A function that vets a request from a newly added cluster member that has no certificate yet. It
+takes the member's id and the request's body, and raises CallRefusedError to refuse the request.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
-    """The handler and the access rules of one peer method.
+    """The handler and the access rules of one RPC method that other nodes can call.
 
-    Members may always call the method. With `newcomers`, so may members that have never taken part,
-    and with `strangers` anybody may. If the reply `is_secret`, each call is logged, as a warning if
-    it came without TLS. With `only_encrypted`, a call without TLS is refused.
+    Cluster members may always call the method. With `newcomers`, so may newly added members that
+    have never taken part, and with `strangers` anybody may. If the reply `is_secret`, each call is
+    logged, as a warning if it came without TLS. With `only_encrypted`, a call without TLS is
+    refused.
     """
 
     handler: CallHandler
@@ -46,9 +47,11 @@ class Method:
 
 
 class Methods:
-    """The registry of peer methods, which answers calls by the method's name.
+    """The registry of RPC methods that other nodes can call, which dispatches each request by its
+    method name.
 
-    `check_newcomer` may refuse each call that is allowed only because of `Method.newcomers`.
+    `check_newcomer`, if set, vets each request from a newly added member that has no certificate
+    yet.
     """
 
     def __init__(self) -> None:
@@ -56,7 +59,9 @@ class Methods:
         self.check_newcomer: NewcomerCheck | None = None
 
     def register(self, name: str, method: Method) -> None:
-        """Answer calls of this name from now on."""
+        """Register the handler and access rules for requests that other nodes send for the method
+        `name`.
+        """
         self._methods[name] = method
 
     async def answer(

@@ -1,8 +1,9 @@
-"""Sending to one member: two lanes, each with a bounded queue and a connection dialled from here.
+"""Sends Raft messages to one other cluster member, over two outgoing connections (lanes) that each
+have a bounded queue.
 
-Sending never waits. A message is dropped and reported when its queue is full or the peer is
-unreachable; Raft repeats what matters. A peer's messages arrive on the connections that it dials
-(transport.py); only the answers to probes are read here.
+Sending never waits. A message is dropped and reported if its queue is full or the member is
+unreachable; Raft resends whatever is needed. The member's own messages arrive on connections that
+the member opens (see transport.py), so only the answers to liveness probes are read here.
 """
 
 import random
@@ -48,8 +49,9 @@ SEND_NOW_BYTES = 68 << 10
 sending task.
 """
 REDIAL_SECONDS = 0.01
-"""The longest pause before redialling when a long-lived connection has ended. If the peer's process
-has ended, the next attempt shows that; the kernel needs a moment to close all of its sockets.
+"""The longest pause before reconnecting to a peer after a long-lived connection has ended. The
+pause is short so that a refused attempt quickly shows that the peer's process has died, but not
+zero, because the kernel needs a moment to close the dead process's listening socket.
 """
 RECONNECT_SECONDS = 0.5
 """How long a disconnected peer counts as reconnecting. This is enough to open a connection with TLS
@@ -62,9 +64,10 @@ _PROBE_REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timings:
-    """The timeouts of peer connections, in seconds.
+    """The timeouts of connections between nodes, in seconds.
 
-    A silent connection is closed after `read`. Probes keep a healthy connection from being silent.
+    A connection on which nothing arrives for `read` seconds is closed. A liveness probe is sent
+    every `probe` seconds, so that a healthy connection is never silent that long.
     """
 
     dial: float = 2.0
@@ -80,15 +83,21 @@ class TransportEvents(Protocol):
     """The callbacks by which the transport reports to its node. No method may block or raise."""
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Receive messages from a peer, in the order in which the peer sent them on one lane."""
+        """Handle Raft messages from another node. Messages that used the same connection arrive in
+        the order in which they were sent.
+        """
         ...
 
     async def wait_room(self) -> None:
-        """Wait until more appends can be processed; unread ones stay in the sender's queue."""
+        """Wait until this node can process more Raft append messages. Meanwhile the transport stops
+        reading, so further appends stay queued at the sender.
+        """
         ...
 
     def report_unreachable(self, member_id: int) -> None:
-        """Report that an append to this member was lost."""
+        """Tell Raft that the member `member_id` is unreachable, so that an append message sent to
+        that member may have been lost.
+        """
         ...
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
@@ -136,8 +145,8 @@ class PeerFacts:
     from the peer is open.
     """
     last_accepted: float | None = None
-    """When this node last accepted the peer's connection for votes and responses. Responses that
-    the peer sent earlier may have been lost.
+    """The time at which the peer last opened its connection for votes and responses to this node.
+    Responses that the peer sent before that time may have been lost with the previous connection.
     """
     is_reconnecting: bool = False
     """Whether a connection to the peer ended a moment ago, and is being opened again."""
@@ -145,10 +154,11 @@ class PeerFacts:
 
 @dataclass(slots=True, kw_only=True)
 class Link:
-    """The settings and callbacks that the connections to all peers share.
+    """The settings and callbacks that this node's connections to all other nodes share.
 
-    `renewals` counts how often all connections were made to authenticate again. A connection that
-    was being opened during a renewal may have missed it, which the count reveals.
+    `renewals` counts how often all connections were told to authenticate again. By comparing this
+    counter, a connection that was still being opened at such a moment notices that it must
+    reconnect too.
     """
 
     hello: Callable[[int, Lane], peer_pb2.Hello]
@@ -164,7 +174,9 @@ class Link:
 
 @dataclass(slots=True)
 class _PendingProbes:
-    """Probes that were sent and not answered, by number."""
+    """The liveness probes that were sent to a peer and are not answered yet. `sent` maps each
+    probe's number to its send time.
+    """
 
     number: int = 0
     sent: dict[int, float] = field(default_factory=dict)
@@ -203,7 +215,10 @@ class LaneSender:
         self._unsent = b""
 
     def push(self, message: Message) -> bool:
-        """Send or queue a message; False if it was dropped: no connection, or the queue is full."""
+        """Send a Raft message to the peer, or queue the message if it cannot be sent at once.
+        Returns False if the message was dropped, because there is no connection or the queue is
+        full.
+        """
         size = message_bytes(message)
         assert size < APPEND_BYTES_MAX + (1 << 20), "the entry exceeds the limit"
         if self._idle is None or self.queue.bytes or size > SEND_NOW_BYTES:
@@ -216,7 +231,9 @@ class LaneSender:
         return True
 
     def renew(self) -> None:
-        """Reconnect if the other side has not authenticated itself."""
+        """Reopen the connection to the peer, if the peer's identity was not verified by a
+        certificate when the connection was opened.
+        """
         if self._unproven is not None:
             self._unproven.cancel()
 
@@ -264,7 +281,9 @@ class LaneSender:
         return connection
 
     async def _use(self, connection: Connection) -> None:
-        """Send over the connection until it ends; the reason is stored and logged once."""
+        """Send queued Raft messages and liveness probes over a connection to the peer until the
+        connection ends. Then record and log why the connection ended.
+        """
         reasons: list[BaseException] = []
         self._set_connected(connected=True)
         try:
@@ -346,7 +365,8 @@ class LaneSender:
         self._peer.connection_changed()
 
     def _report_lost_connection(self, error: BaseException | None) -> None:
-        """Drop the queued messages of a lost connection, tell the core, and log a new reason.
+        """Handle a failed or lost connection to the peer: drop the queued messages, tell Raft about
+        the loss, and log the error unless it was logged before.
 
         `error` is None if the connection is being reopened on purpose.
         """
@@ -358,8 +378,9 @@ class LaneSender:
                 events.report_snapshot(member_id, ok=False)
         if lost:
             self._peer.count_dropped(len(lost))
-        # Report the peer as unreachable if appends may be lost, or if all its addresses refuse
-        # connections, which either of its two connections may notice first.
+        # Tell Raft that the peer is unreachable if the connection for log entries was lost, because
+        # entries may be missing. Also do so, from either connection, once all of the peer's
+        # addresses refuse connections.
         if self._lane is Lane.APPEND or not self._peer.listens:
             events.report_unreachable(member_id)
         if error is not None:
@@ -369,10 +390,12 @@ class LaneSender:
 
 
 class Peer:
-    """Another member, with its addresses, its two outgoing lanes and its state.
+    """Another cluster member, with its addresses, this node's two outgoing connections to that
+    member, and their state.
 
-    `members_index` is set for a member that is known only from its own hello. Such a peer is
-    dropped once this node has the membership of that index, and the peer is not in it.
+    `members_index` is set for a member that is known only from its own handshake, and is the Raft
+    log index of the membership that the member claims to be in. Such a peer is dropped once this
+    node has applied that membership and the peer is not in it.
     """
 
     def __init__(
@@ -430,7 +453,9 @@ class Peer:
 
     @property
     def listens(self) -> bool:
-        """Whether the peer may be listening. False once each of its addresses has refused."""
+        """Whether the peer's process may still be listening for connections. False once every one
+        of the peer's addresses has refused a connection.
+        """
         return not self._refusing.issuperset(self.addresses)
 
     def move(self, urls: Sequence[str]) -> None:
@@ -528,10 +553,11 @@ class Peer:
             metrics.PEER_CONNECTED.labels(self.name).set(connected)
 
     def measured(self, lane: Lane, reply: peer_pb2.ProbeReply, rtt_seconds: float) -> None:
-        """Record a probe's round-trip time and the clock difference.
+        """Record the round-trip time to the peer and the difference between the two clocks, from
+        the answer to a liveness probe.
 
-        Only the urgent lane is measured, because a probe on the append lane mostly measures the
-        queue.
+        Only probes on the connection for votes and heartbeats are measured. On the connection for
+        log entries, the time would mostly reflect queueing.
         """
         self.facts.last_contact = trio.current_time()
         if lane is not Lane.URGENT:

@@ -1,8 +1,8 @@
-"""Messages that wait to be sent to a member: chooses the lane, leaves out superseded ones, and
-limits the queues.
+"""Queues the Raft messages that wait to be sent to another node.
 
-Nothing is sent here. Every queue is limited in messages and bytes, but one message always fits:
-otherwise the largest entry could never be sent.
+This module chooses the connection for each message, leaves out superseded acknowledgements, and
+limits the queues, but sends nothing. Every queue is limited in messages and bytes, but an empty
+queue accepts any message: otherwise the largest log entry could never be sent.
 """
 
 from collections import deque
@@ -14,12 +14,15 @@ from kingbus.raft.types import Message, MessageType
 from kingbus.transport.hello import Lane
 
 APPEND_QUEUE_BYTES_MAX = 40 << 20
-"""The byte limit of the queue of Raft appends to one peer. Raft keeps 16 MiB and one more entry in
-flight to a peer; the limit is twice as much, to leave space for probes.
+"""The byte limit of the queue of Raft append messages to one peer. Raft keeps at most 16 MiB plus
+one log entry in flight to a peer; the limit is about twice that, to leave room for the appends with
+which Raft probes a follower.
 """
 URGENT_QUEUE_BYTES_MAX = 4 << 20
 QUEUE_MESSAGES_MAX = 4096
-"""The message limit of a queue, as in etcd. It is far above the 512 appends in flight."""
+"""The maximum number of Raft messages in the send queue to one peer, as in etcd. The limit is far
+above the 512 append messages that Raft keeps in flight.
+"""
 APPEND_LANE_TYPES = (MessageType.APP, MessageType.SNAP)
 
 
@@ -68,7 +71,7 @@ class LaneQueue:
         self._messages_max = messages_max
         self._messages: deque[tuple[Message, int]] = deque()
         self.bytes = 0
-        """Bytes queued, as counted by `message_bytes`."""
+        """The estimated total size of the queued Raft messages, in bytes."""
         self._filled = trio.Event()
 
     def __len__(self) -> int:
@@ -100,7 +103,7 @@ class LaneQueue:
         return taken
 
     def wake(self) -> None:
-        """End `wait` although the queue may be empty."""
+        """Wake the sending task that is blocked in `wait`, even if no message is queued."""
         self._filled.set()
 
     async def wait(self) -> None:

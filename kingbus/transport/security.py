@@ -1,4 +1,5 @@
-"""Secures a member's connections, and checks that a hello matches its sender's certificate.
+"""Secures the connections between nodes, and checks that a connecting node's certificate matches
+the member id that the node claims in its handshake.
 
 `Transport` takes an object that implements `Security`; `AsGiven` is the implementation that uses a
 caller's TLS contexts. This module must not depend on where keys and certificates come from.
@@ -18,7 +19,9 @@ from kingbus.transport.hello import Lane, Refusal, Verdict
 
 
 class Security(Protocol):
-    """Secures connections in both directions, and checks the senders of hellos."""
+    """The interface that sets up TLS on outgoing and incoming connections between nodes, and
+    authenticates each connecting node.
+    """
 
     async def dial(
         self,
@@ -37,20 +40,24 @@ class Security(Protocol):
     def judge(
         self, hello: peer_pb2.Hello, verdict: Verdict, connection: Connection, cluster: Cluster
     ) -> Verdict:
-        """Return `verdict`, or a refusal if the connection's certificate does not match the
-        hello.
+        """Authenticate a connecting node. Returns `verdict`, the decision so far, or a refusal if
+        the connection's certificate does not match the identity that the node claims in its
+        handshake `hello`.
         """
         ...
 
     def prove(self, connection: Connection) -> peer_pb2.MemberProof | None:
-        """Return proof of this member's identity, if the certificate shown does not name a
-        member.
+        """Return a proof that this node is a cluster member, to be sent in the handshake reply. The
+        proof is needed only if this node's TLS certificate on the connection does not name a
+        member; otherwise return None.
         """
         ...
 
 
 class AsGiven:
-    """Plain connections, or TLS with the caller's contexts, which decide who may connect."""
+    """The simplest `Security` implementation: connections between nodes are unencrypted, or use the
+    TLS contexts that the caller supplies. Those contexts alone decide who may connect.
+    """
 
     def __init__(self, dial: Dial = dial, server_ssl: ssl.SSLContext | None = None) -> None:
         self.dial = dial
@@ -64,13 +71,15 @@ class AsGiven:
     def judge(
         self, _hello: peer_pb2.Hello, verdict: Verdict, _connection: Connection, _cluster: Cluster
     ) -> Verdict:
-        """Return `verdict` unchanged, because the TLS context has already checked the connecting
-        peer.
+        """Return the handshake decision `verdict` unchanged. Any check of the connecting node's
+        certificate was already done by the caller's TLS context.
         """
         return verdict
 
     def prove(self, _connection: Connection) -> None:
-        """Return no proof, because the client's TLS context decides whom to trust."""
+        """Send no proof of this node's membership in the handshake reply, because the connecting
+        node's own TLS context decides whom to trust.
+        """
 
 
 NO_CERTIFICATE: Final = "shows no certificate of this cluster"
@@ -79,10 +88,11 @@ NO_CERTIFICATE: Final = "shows no certificate of this cluster"
 def judge_identity(
     hello: peer_pb2.Hello, verdict: Verdict, identity: Identity | None, cluster: Cluster
 ) -> Verdict:
-    """Check a hello against the sender's verified certificate, whose subject is `identity`.
+    """Check that a connecting node's verified certificate names a current member of this cluster,
+    and the same member that the handshake `hello` claims.
 
-    Returns `verdict` or a refusal. `identity` is None for a certificate that names no member, such
-    as a client's certificate.
+    Returns `verdict`, the decision so far, or a refusal. `identity` is the certificate's subject,
+    or None for a certificate that names no member, such as a client's certificate.
     """
     if identity is None or identity.role != MEMBER_ROLE:
         return _refusal_verdict("its certificate is not a member's")
@@ -110,10 +120,12 @@ def judge_unproven(
     is_encrypted: bool,
     newcomers: Collection[int],
 ) -> Verdict:
-    """Decide on a sender without a certificate, in a cluster whose members must have one.
+    """Decide whether to accept a connecting node that shows no certificate, in a cluster whose
+    members must have certificates.
 
-    Over TLS, strangers may call the methods that are open to them. `newcomers` may do the same, and
-    may also request the cluster key. Everything else is refused.
+    Over TLS, a non-member may call the RPC methods that are open to anybody. The newly added
+    members in `newcomers` may do the same, and may also request the cluster key. Everything else is
+    refused.
     """
     if not is_encrypted:
         return _refusal_verdict(

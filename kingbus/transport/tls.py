@@ -16,12 +16,17 @@ from kingbus.transport.codec import Buffer, drop_sent
 from kingbus.transport.errors import TlsError
 
 CLUSTER_NAME: Final = "cluster.kingbus.internal"
-"""The server name with which a client requests the certificate of the cluster's own authority."""
+"""The TLS server name (SNI) that a connecting node sends to ask for the peer's certificate from the
+cluster's built-in certificate authority, instead of a certificate for the peer's host name.
+"""
 TURN_BYTES: Final = 1 << 20
-"""The most bytes that are received or sent before other tasks may run: about a millisecond."""
+"""A TLS stream receives or sends at most this many bytes, about a millisecond of work, before it
+lets other tasks on the event loop run.
+"""
 TURN_BYTES_MIN: Final = 64 << 10
-"""A send of fewer bytes does not yield to other tasks. The caller soon waits anyway, and another
-iteration of the event loop would cost more than sending a heartbeat.
+"""After sending fewer than this many bytes, a TLS stream does not yield to the event loop. The
+caller soon waits anyway, and an extra loop iteration would cost more than sending a small message
+such as a heartbeat.
 """
 SEND_BYTES: Final = 256 << 10
 """The most bytes encrypted for one send: many records, but still within the processor's cache."""
@@ -119,7 +124,9 @@ class TlsStream(trio.abc.Stream):
         self._received = memoryview(bytearray(RECEIVE_BYTES_FIRST))
         self._is_drained = False
         self.is_empty = False
-        """Whether no received data is waiting, neither in the socket nor in OpenSSL's buffers."""
+        """Whether all data received on this TLS connection has been consumed, so that none waits in
+        the socket or in OpenSSL's buffers.
+        """
         self._has_ended = False
         self._unsent = memoryview(b"")
         self._unsent_plain = 0
@@ -208,10 +215,11 @@ class TlsStream(trio.abc.Stream):
                 return count
 
     def receive_record(self) -> bytes:
-        """Receive the next TLS record, after a stream that `is_empty` has become readable.
+        """Receive and decrypt the next TLS record without waiting. Call this only if `is_empty` was
+        true and the socket has since become readable.
 
-        Returns no bytes if no whole record has arrived. `receive_into` then continues, or finds the
-        end of the stream.
+        Returns empty bytes if no whole record has arrived. The caller then continues with
+        `receive_into`, which also detects the end of the stream.
         """
         self._is_drained = self.is_empty = False
         try:
@@ -232,7 +240,8 @@ class TlsStream(trio.abc.Stream):
         0 means that nothing has arrived yet, or that the stream has ended.
         """
         count, room = 0, len(space)
-        # OpenSSL can hold decrypted bytes only if the previous read filled its space.
+        # Ask OpenSSL for leftover decrypted bytes only if the previous read did not drain the
+        # stream, which happens when that read filled the caller's buffer.
         is_held, self.is_empty = not self.is_empty and self._tls.pending() > 0, False
         try:
             while count < room:
@@ -264,7 +273,10 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def _take(self) -> int:
-        """Pass the socket's bytes to OpenSSL; 0 at the end. Raises BlockingIOError."""
+        """Read the available encrypted bytes from the socket into OpenSSL's input buffer, and
+        return their number, which is 0 at the end of the stream. Raises BlockingIOError if no data
+        is available.
+        """
         space = self._received
         received = self.socket.recv_into(space)
         self._came.write(space[:received])
@@ -296,7 +308,9 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def send_now(self, buffers: Sequence[Buffer]) -> int:
-        """Send as much as the socket takes now, without waiting."""
+        """Encrypt and send as much of `buffers` as the socket accepts without waiting, and return
+        how many of their bytes were completely sent.
+        """
         rest, count = buffers, 0
         try:
             while rest and count < TURN_BYTES:

@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-# The default timeout is long because checking a source takes 10 s, and because a change waits for
-# an election if the cluster has no leader.
+# The default timeout for an admin API request. It allows for the 10 s in which the leader tests a
+# login to the MySQL source, and for a Raft election if the cluster has no leader.
 REPLY_SECONDS_MAX = 40.0
 
 

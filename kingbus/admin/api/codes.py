@@ -11,8 +11,8 @@ OTHER_PROMOTION: Final = "other-promotion"
 
 
 def code_in(body: Mapping[str, Any]) -> str:
-    """Return the code in an error reply. For an older member that sends none, infer it from the
-    text.
+    """Return the machine-readable code of an admin API error reply. Nodes of older kingbus versions
+    send no code, so the code is then derived from the error message.
     """
     # Import this module here and not at the top, because it is slow to import and seldom needed.
     from kingbus.health.released_texts import derive_api_error_code

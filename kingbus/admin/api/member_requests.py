@@ -16,7 +16,8 @@ P = TypeVar("P", bound=Message)
 
 
 class Forward(Protocol):
-    """A function that has the leader perform an operation.
+    """A function that sends an admin request to the cluster's Raft leader and returns the reply's
+    data.
 
     Pass a protobuf message as `body` without encoding it; the function checks and encodes the
     message.

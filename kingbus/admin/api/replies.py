@@ -40,10 +40,11 @@ class ClusterMemberData(MemberData):
 
 
 class ChannelData(Data):
-    """A channel. The default channel has an empty name and the number 0.
+    """A replication channel: one source server and the binlog files relayed from it. The default
+    channel has an empty name and the number 0.
 
-    `first_file` is the oldest binlog file in the log, and `first_time` is the time of that file's
-    first event. If `first_is_complete` is false, the log lacks a part of that file.
+    `first_file` is the oldest stored binlog file, and `first_time` is the time of that file's first
+    event. If `first_is_complete` is false, a part of that file is not stored.
     """
 
     name: str
@@ -59,8 +60,9 @@ class ChannelData(Data):
 
 
 class UserData(Data):
-    """A user. `listener_of` names the nodes whose listener was started with this user; the list is
-    empty for a cluster-wide user.
+    """An account that may log in to kingbus. For an account that was created by `kingbus server
+    start`, `listener_of` names the nodes that accept it. The list is empty for an account that all
+    nodes accept.
     """
 
     name: str
@@ -86,7 +88,9 @@ class NewUserData(UserData):
 
 
 class SourceLoginData(Data):
-    """Whether the source accepts the account that runs a user's statements."""
+    """The result of a test login to the source with the account (`queries_as`) under which kingbus
+    forwards a user's SQL queries.
+    """
 
     name: str
     host: str
@@ -115,8 +119,8 @@ class AuditData(Data):
 
 
 class JournalData(Data):
-    """A journal entry: `subject` has been in `state` since `time`. Later entries have higher
-    ids.
+    """An entry in the cluster's event history (`kingbus events`). It says that `subject`, such as a
+    node or a replica, entered `state` at `time`. Later entries have higher ids.
     """
 
     id: int
@@ -132,11 +136,12 @@ class JournalData(Data):
 
 
 class BackupData(Data):
-    """A registered backup, with the GTID set that it contains and the time of its registration.
+    """A database backup that an operator has registered, with its GTID set and the time of
+    registration.
 
-    `complete` is true if the log or the archive has every transaction that the backup lacks.
-    `warning` is set only in the reply to the registration, if the archive has not recorded the
-    backup yet.
+    `complete` is true if the relay or its binlog archive still has every transaction needed to roll
+    the backup forward. `warning` is set only in the reply to the registration, if the archive has
+    not recorded the backup yet.
     """
 
     name: str
@@ -203,22 +208,24 @@ class ProblemData(Data):
 
 
 class RetiredData(Data):
-    """A former source. `mysql_addr` is null if the server's old address now leads to its
-    successor.
+    """A database server that was the replication source before a failover. `mysql_addr` is null if
+    the server's old address now leads to the server that replaced it.
     """
 
     mysql_addr: str | None
     server_uuid: str
     semi_sync: dict[str, str] | None
     awaits_rejoin: bool = False
-    """Whether this former source failed while the relay had all of its confirmed commits, and has
-    not rejoined as a replica yet.
+    """Whether this former source crashed without losing any commit that it had acknowledged to
+    clients, and still has to be turned into a replica.
     """
     lost_at: str | None = None
 
 
 class FencedServerData(Data):
-    """The read-only settings that a server had before a promotion fenced it."""
+    """The settings that a database server had before it was made read-only during the promotion of
+    a new source. They are restored if the promotion is cancelled.
+    """
 
     address: str
     were_on: list[str]
@@ -238,10 +245,11 @@ class ScheduleData(Data):
 
 
 class PromotionData(Data):
-    """A promotion, which replaces the source. `state` is begun, switched, done, calling-off or
-    called-off.
+    """The promotion of a replica (`candidate`) to replace the source. `state` is begun, switched,
+    done, calling-off or called-off.
 
-    `is_cut_off` is true if the old source failed while all its confirmed commits were in the relay.
+    `is_cut_off` is true if the old source failed while the relay held every commit that the source
+    had acknowledged to clients.
     """
 
     id: int
@@ -268,10 +276,11 @@ class FailoverReadinessData(Data):
 
 
 class InstanceData(Data):
-    """A recorded database server. `role` is source, replica, former-source or seeding.
+    """A MySQL or MariaDB server that the cluster tracks for failover. `role` is source, replica,
+    former-source or seeding (being filled with a copy of the data).
 
-    `promotable` is true if a promotion would accept the server now. `held` says why transactions
-    that only this server has are waiting for an operator's decision.
+    `promotable` is true if the server could become the source now. If the server has transactions
+    that no other server has, `held` says why an operator must decide about them.
     """
 
     address: str
@@ -283,8 +292,8 @@ class InstanceData(Data):
     is_wiped: bool
     held: str
     awaits_opening: bool = False
-    """Whether a promotion has made this source read-only, so that a guard (the automatic failover
-    process) may make it writable again.
+    """Whether this source is read-only because of a promotion rather than by an operator's choice.
+    Only then may the failover guard (`kingbus source guard`) make the server writable again.
     """
     priority: int = 50
     """The failover priority. Among the servers that are ready, automatic failover promotes the one
@@ -297,23 +306,25 @@ class InstanceData(Data):
     awaits_rejoin: bool
     lost_at: int
     lacks: str
-    """Why the server's rows may differ from the source's. This repeats `suspect`, but is an empty
-    string instead of null.
+    """Why this database server's rows may differ from the source's, for example after a crash. The
+    value equals the field `suspect`, but is an empty string instead of null.
     """
     suspect: str | None = None
     """Why the server's rows may differ from the source's, or null. Automatic failover neither
     promotes such a server nor makes it writable.
     """
     is_unexamined: bool = False
-    """Whether the server has restarted without durable flushing, and has not yet been checked for a
-    crash.
+    """Whether the database server restarted with settings such as `sync_binlog=0`, and nobody has
+    checked yet whether the restart was a crash that may have lost rows.
     """
     suspect_number: int = 0
     """A counter that increases whenever the server is marked as suspect, which means that its rows
     may differ from the source's.
     """
     verified_at: str | None = None
-    """When `instance verify` last found all of the server's tables equal."""
+    """When `kingbus instance verify` last compared all of this database server's tables with
+    another server's and found no difference.
+    """
     lax_flushing: str = ""
     """The server's non-durable flush settings, such as `sync_binlog=0`, with which a crash could
     make its rows differ from the source's.
@@ -333,11 +344,12 @@ class InstanceData(Data):
 
 
 class SightingData(Data):
-    """The leader's reply to a client's report about a database server. `suspect` says why the
-    server's rows may differ from the source's, or is empty.
+    """The leader's reply after a client has reported a database server's start time and flush
+    settings. `suspect` says why the server's rows may differ from the source's, or is empty.
 
-    If `wants_binlog` is true, send the report again with `binlog`. Unless `shutdown_since` is null,
-    also send `shutdown`, which says how the server has shut down since that binlog file.
+    The leader may need more facts to rule out a crash. If `wants_binlog` is true, repeat the report
+    with the server's newest binlog file in `binlog`. Unless `shutdown_since` is null, also send
+    `shutdown`, which says how the server has shut down since that binlog file.
     """
 
     suspect: str
@@ -351,12 +363,13 @@ class SightingData(Data):
 
 
 class GuardViewData(Data):
-    """The cluster state on which a guard bases its decisions.
+    """The cluster state that the leader sends to a failover guard (`kingbus source guard`), which
+    decides from it whether to promote a replica.
 
-    `reach` is the leader's contact with the source: heard, reached, lost or unknown. `reached_by`
-    lists the members that reach a source which the leader cannot reach. `obstacle` is the relay's
-    own reason against a failover. `semi_sync` is true if commits should wait for the relay.
-    `lost_commits` names the commits that a restarted source lacks.
+    `reach` is the leader's contact with the source: heard (events arrive), reached (it answers),
+    lost or unknown. `reached_by` lists the nodes that reach a source which the leader cannot reach.
+    `obstacle` is the relay's reason against a failover. `semi_sync` is true if commits should wait
+    for the relay's acknowledgement. `lost_commits` names the commits that a restarted source lacks.
     """
 
     source: str
@@ -375,13 +388,13 @@ class GuardViewData(Data):
     keeps_instances: bool = False
     maintenance_until: str | None = None
     primary_evidence: str = ""
-    """The evidence that the source is a primary: `promoted`, or `wrote` if the last transaction
-    came from the source or a predecessor. The value is `standby` if the source has never been seen
-    to accept writes.
+    """Why the source server is believed to be the writable primary. The value is `promoted` if
+    kingbus promoted the server, `wrote` if the last transaction originated there or on a former
+    source, and `standby` if the server has never been seen to accept writes.
     """
     seconds_since_outage: float | None = None
-    """Seconds since the cluster last elected a leader after a start or after a long time without a
-    leader.
+    """Seconds since the relay cluster's last outage ended. An outage is a long time without a Raft
+    leader, or the time before the leader's process started.
     """
     approved: list[str] | None = None
     """The server addresses at which guards (the automatic failover processes) may log in. A leader
@@ -433,7 +446,9 @@ class SyncerStatusData(Data):
     unknown.
     """
     follows: str | None = None
-    """Which member of a replication group the receiver reads from: primary, secondary or any."""
+    """If the source is a MySQL Group Replication group, the kind of group member that the relay
+    replicates from: primary, secondary or any.
+    """
     code: str | None = None
     """The machine-readable code of the relay's last decision about which server to replicate
     from.
@@ -443,7 +458,9 @@ class SyncerStatusData(Data):
     `error` ends with the same text.
     """
     chosen_because: str | None = None
-    """Why this server became the source: named, failover, promoted, moved or peer."""
+    """How the current database server became the relay's source: named, failover, promoted, moved
+    or peer.
+    """
     retired: list[RetiredData] = []
     instances: list[InstanceData] = []
     given_up_gtid_set: str = ""
@@ -453,20 +470,25 @@ class SyncerStatusData(Data):
     null without semi-sync, and while it is unknown.
     """
     safety_is_stored: bool = False
-    """Whether the log records that every confirmed commit is in the relay. A failover relies on
-    this record.
+    """Whether the Raft log records that semi-sync protects the source's commits, so that the relay
+    has every commit acknowledged to a client. Automatic failover relies on this record once the
+    source is dead.
     """
     source_semi_sync: dict[str, str] | None = None
     """The source's last known semi-sync settings."""
     known_loss: str = ""
-    """Why the source may have confirmed commits that the relay lacks, if that is known."""
+    """A known reason, such as a time without semi-sync, why the source may have acknowledged
+    commits to clients that the relay never received. Empty if none is known.
+    """
     keeps_promotions: bool = False
     """Whether every node runs a kingbus version that can record the promotion of a replica to
     source.
     """
     keeps_instances: bool = False
     differing: list[str] = []
-    """The UUIDs of the servers that have other transactions than the relay under the same GTIDs."""
+    """The UUIDs of the database servers whose history conflicts with the relay's, because the same
+    GTID stands for a different transaction there.
+    """
     promotion: PromotionData | None = None
     """The most recent promotion of a replica to source, if any."""
     failover: FailoverReadinessData | None = None
@@ -482,11 +504,11 @@ class FailoverData(Data):
 
 
 class CandidateData(Data):
-    """A server that could become the source.
+    """A database server that could replace the source, compared with the relay's binary log.
 
-    The server lacks the relay's `missing` transactions, and has `extra` transactions that the relay
-    never received. A GTID set that is too long for the reply is null. `is_next` is true if a
-    failover without an address would choose this server.
+    The `missing_` fields give the transactions that the relay has and the server lacks, and the
+    `extra_` fields those that only the server has. A GTID set that is too long for the reply is
+    null. `is_next` is true if a failover that names no address would choose this server.
     """
 
     mysql_addr: str
@@ -505,7 +527,9 @@ class CandidateData(Data):
     extra_transactions: int
     seconds_behind: int | None
     suspect: str | None = None
-    """Why the server's rows may differ from the source's. A promotion refuses a suspect server."""
+    """Why this database server's rows may differ from the source's, for example after a crash, or
+    null. A server with such a reason cannot be promoted to source.
+    """
 
 
 class ReplicaData(Data):
@@ -541,9 +565,10 @@ class ServerStatusData(Data):
 
 
 class AttachedReplicaData(ReplicaData):
-    """An attached replica, as one member reports it to another.
+    """A replica that is connected to one node, in the status report which that node sends to other
+    nodes.
 
-    `seen_as` is the uuid under which the cluster remembers the replica.
+    `seen_as` is the uuid under which the cluster tracks the replica across connections.
     """
 
     channel: str
@@ -580,13 +605,13 @@ class SeenReplicaData(Data):
 
 
 class MeasuresData(Data):
-    """Measurements from a member's machine. Unknown values are null.
+    """Resource measurements from one node's machine. Unknown values are null.
 
-    `write_seconds` is the 99th percentile of the log's disk write latency in the last five minutes.
-    The log and the index use `held_bytes` of the reserve, and the file system has `free_bytes`
-    left. At the current write rate the reserve holds `reserve_seconds` of history, and replicas may
-    be disconnected for `replicas_for_seconds`. The newest event that the member can serve was
-    written at `applied_until`.
+    `write_seconds` is the 99th percentile of the Raft log's disk write latency in the last five
+    minutes. The log and its index use `held_bytes` of the reserved disk space
+    (`reserve-data-size`), and the file system has `free_bytes` left. At the current write rate that
+    space holds `reserve_seconds` of binary log, and replicas may be disconnected for
+    `replicas_for_seconds`. The newest event that the node can serve was written at `applied_until`.
     """
 
     open_files: int | None
@@ -601,8 +626,8 @@ class MeasuresData(Data):
 
 
 class CopyData(Data):
-    """The progress of a member that copies the files of the member `donor` instead of replaying the
-    log.
+    """The progress of a node that catches up by copying the data files of another node (`donor`)
+    instead of replaying the Raft log.
     """
 
     donor: str
@@ -653,9 +678,10 @@ class MemberStatusData(Data):
 
 
 class ClusterStatusData(Data):
-    """The status of all members and replicas.
+    """The status of all cluster nodes and of their MySQL replicas.
 
-    `away` lists the known replicas that are not attached to any member that answers.
+    `away` lists the replicas that have connected before, but are not connected to any responding
+    node now.
     """
 
     members: list[MemberStatusData]
@@ -664,16 +690,16 @@ class ClusterStatusData(Data):
     removed_members: int = 0
     """How many members have been removed so far."""
     awaited_by: dict[str, str] = {}
-    """For each channel, the source whose commits are blocked while the relay cannot store
-    transactions.
+    """For each replication channel, the address of the source whose semi-sync commits would block
+    while the relay cannot store and acknowledge transactions.
     """
 
 
 class SourceNodeData(Data):
-    """A node to which replicas can connect.
+    """A kingbus node that replicas can use as their replication source.
 
-    `up` is the view of the node that answers the request. A node that is `leaving` is about to
-    close its listener, or cannot store new transactions.
+    `up` says whether the node that answers the request can reach this node. A node that is
+    `leaving` is about to close its port for replicas, or cannot store new transactions.
     """
 
     name: str
@@ -685,11 +711,11 @@ class SourceNodeData(Data):
 
 
 class NewestData(Data):
-    """The location of the newest transaction, which begins at `position` of `file`. No other
-    transaction begins before `end`.
+    """The location of the newest transaction in the relay's binary log: it begins at `position` of
+    `file`, and no other transaction begins before the position `end`.
 
     If there is no transaction, `end` is null, and `file` and `position` give the start of the last
-    file, if any.
+    binlog file, if any.
     """
 
     file: str | None
@@ -701,7 +727,9 @@ class NewestData(Data):
 
 
 class ReplicaSourcesData(Data):
-    """The nodes on which replicas can log in, and their group's name for a managed source list."""
+    """The kingbus nodes that replicas can connect to. `group_name` identifies the cluster in
+    MySQL's asynchronous connection failover, which lets a replica switch between these nodes.
+    """
 
     group_name: str
     flavor: str
@@ -711,8 +739,8 @@ class ReplicaSourcesData(Data):
     GTIDs.
     """
     primary_ids: list[int]
-    """For MariaDB: the server ids of all sources so far, and of the servers where their
-    transactions originated.
+    """For MariaDB: the `server_id` of every server that has been the relay's source, and of the
+    servers on which the relayed transactions were first committed.
     """
     nodes: list[SourceNodeData]
     purged_gtid_set: str = ""
@@ -746,7 +774,9 @@ class FileData(Data):
 
 
 class ArchivedFileData(Data):
-    """A file in the archive, whether the log still has it or not."""
+    """A binlog file that has been copied to the archive (S3 or a directory). The nodes may already
+    have purged their own copy.
+    """
 
     name: str
     size: int
@@ -803,8 +833,9 @@ class ArchiveFaultData(Data):
 
 
 class AcceptedGapData(Data):
-    """An accepted gap: the transactions that were never received, and the file that follows the
-    gap.
+    """A gap in the binary log that an operator accepted with `kingbus source accept-gap`.
+    `missing_before` is the GTID set that the relay never received, and `file` is the binlog file
+    that follows the gap.
     """
 
     file: str
@@ -812,7 +843,9 @@ class AcceptedGapData(Data):
 
 
 class ArchiveToVerifyData(Data):
-    """The archived files, and the faults that were found without reading them."""
+    """The first step of verifying the binlog archive: the list of archived files to read, and the
+    faults and gaps that the archive's catalogue alone reveals.
+    """
 
     files: list[ArchivedSizeData]
     faults: list[ArchiveFaultData]
@@ -820,8 +853,8 @@ class ArchiveToVerifyData(Data):
 
 
 class VerifiedPartData(Data):
-    """The result of verifying one part of an archived file. `next_chunk` is null at the file's
-    end.
+    """The result of reading one part of an archived binlog file and checking its checksums. Send
+    `next_chunk` in the next request to continue; it is null at the file's end.
     """
 
     size: int
@@ -850,12 +883,12 @@ class CatchUpData(Data):
 
 
 class AtRestData(Data):
-    """The compression and encryption of the log on this node's disk.
+    """How this node compresses and encrypts the Raft log on its disk.
 
     `data_bytes`, `stored_bytes`, their `ratio` and the CPU time in `seconds` cover the data written
-    since the node started; they are null if compression and encryption are off. Of all stored
-    `segments`, `transformed_segments` may contain compressed or encrypted entries, and
-    `sealed_segments` may contain encrypted entries.
+    since the node started; they are null if compression and encryption are off. `segments` counts
+    the log's files. Of these, `transformed_segments` may contain compressed or encrypted entries,
+    and `sealed_segments` may contain encrypted entries.
     """
 
     compress: str
@@ -899,9 +932,10 @@ class RecoveryData(Data):
 
 
 class NewRecoveryData(RecoveryData):
-    """A newly created point-in-time recovery. This reply is the only one that shows the password.
+    """A newly created point-in-time recovery, with the password that the restored server uses to
+    replicate. No later reply shows the password again.
 
-    For `certain` and `received_until` see `recovery.ends`.
+    The fields `certain` and `received_until` are explained in the module `recovery.ends`.
     """
 
     password: str
@@ -1004,8 +1038,9 @@ class HealthData(Data):
 
 
 class ClusterKeyData(BaseModel):
-    """The cluster key. During a change, `former_key_id` is still valid and `waits_for` names the
-    members that do not have the new key yet.
+    """The id of the cluster key, which encrypts stored passwords. During a key rotation,
+    `former_key_id` is still valid, and `waits_for` names the nodes that do not have the new key
+    yet.
     """
 
     key_id: str | None
@@ -1014,9 +1049,10 @@ class ClusterKeyData(BaseModel):
 
 
 class RotatedKeyData(BaseModel):
-    """The current cluster key, and the names of the members that do not have the key yet.
+    """The result of rotating the cluster's encryption key: the new key's id, and in `waits_for` the
+    nodes that do not have the key yet.
 
-    `clients` names the clients whose certificates the next rotation will invalidate.
+    `clients` names the clients whose TLS certificates one more rotation would invalidate.
     """
 
     key_id: str
@@ -1025,9 +1061,10 @@ class RotatedKeyData(BaseModel):
 
 
 class RotatedAuthorityData(BaseModel):
-    """The generation of the certificate authority that now issues the members' certificates.
+    """The result of rotating the cluster's certificate authority. `generation` is the sequence
+    number of the authority that now issues the nodes' certificates.
 
-    `clients` names the clients whose certificates the next rotation will invalidate.
+    `clients` names the clients whose TLS certificates one more rotation would invalidate.
     """
 
     generation: int

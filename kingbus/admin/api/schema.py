@@ -178,7 +178,9 @@ class AddMember(Body):
         return self
 
     def seen_from(self, client_host: str | None) -> "AddMember":
-        """Replace a wildcard by the address that the request came from. Raises ValueError."""
+        """Return this request with a wildcard host in `peer_url`, such as 0.0.0.0, replaced by the
+        client's IP address. Raises ValueError if that address is unknown.
+        """
         address = Url.parse(self.peer_url, wildcard=True).address
         if not address.is_wildcard:
             return self
@@ -199,13 +201,16 @@ class UpdateMember(Body):
 
 
 class ReplaceMember(Body):
-    """A request to remove a voter and add its replacement in the same step.
+    """A request to replace the cluster member `name`.
 
-    With `peer_url` the replacement is a new member; otherwise it is the learner named `new_name`.
-    Without `new_name`, a member that is down is replaced by a member of the same name, for a node
-    with an empty data directory. `peer_url` is then only needed if the address changes or the
-    member was already removed. For a member that was already removed, `id` says whose listeners the
-    replacement inherits, and `learner` makes the replacement a learner.
+    With `new_name`, a voting member is removed and its replacement is added in one step. The
+    replacement is a new member if `peer_url` is given, and otherwise the existing Raft learner of
+    that name.
+
+    Without `new_name`, a member that is down is replaced by an empty node of the same name.
+    `peer_url` is then needed only if the address changes or the member was already removed. For a
+    removed member, `id` says whose settings for replica connections the replacement inherits, and
+    `learner` adds the replacement without a vote.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
@@ -266,7 +271,9 @@ class SourceTls(Body):
 
 
 class ChangedTls(Body):
-    """Changes of the TLS settings for the stored source; null keeps a value."""
+    """A partial update of the TLS settings with which the relay connects to its source server. A
+    null field keeps its current value.
+    """
 
     mode: SourceTlsMode | None = None
     ca: str | None = None
@@ -338,7 +345,10 @@ Tables = Annotated[list[str], BeforeValidator(_parse_table_patterns)]
 
 
 class CaptureOptions(Body):
-    """The only tables that a user sees, and the account at the source that runs its statements."""
+    """A user's options for change data capture. `tables` limits the user's binlog stream to these
+    tables. `queries_as` is the account on the source server under which kingbus runs the user's SQL
+    queries.
+    """
 
     tables: Tables | None = None
     queries_as: Annotated[str, Field(pattern=r"^[^\x00]+$", max_length=128)] | None = None
@@ -435,8 +445,9 @@ class SourceSettings(OfChannel):
 
     @model_validator(mode="after")
     def _has_only_a_name(self, info: ValidationInfo) -> Self:
-        # A validation context means that these settings were merged with the stored source. The
-        # stored user name comes without its password, so this check does not apply.
+        # Reject a user name that looks like `USER:PASSWORD` only in a client's own request. With a
+        # validation context, the name may come from the saved configuration, where the password is
+        # kept separately.
         if info.context is None and has_password(self.mysql_user, self.mysql_password):
             raise ValueError(f"mysql_user {PASSWORD_IN_NAME_MESSAGE}")
         return self
@@ -455,7 +466,9 @@ class StartSource(SourceSettings):
 
 
 class ChangeStoredSource(SourceSettings):
-    """Changes of the stored source; fields that are not given keep their values."""
+    """A request to update the saved connection settings of the source server. Omitted fields keep
+    their values.
+    """
 
     tls: ChangedTls | None = None
 
@@ -547,7 +560,9 @@ class ChangedUser(Body):
 
 
 class Require(Body):
-    """The users' SQL `REQUIRE` clause, in an internal request between members."""
+    """The TLS requirements of a `CREATE USER ... REQUIRE` or `ALTER USER ... REQUIRE` statement, as
+    a node forwards them to the leader.
+    """
 
     kind: Literal["", "ANY", "X509", "SPECIFIED"] = ""
     subject: str = ""
@@ -593,11 +608,11 @@ class ChangeUsers(Body):
 
 
 class Accepting(OfChannel):
-    """The risks that an operator accepts in a failover.
+    """The safety checks that an operator waives when switching the relay to a new source server.
 
-    `accept_errant` lists the accepted errant transactions of the new source. `accept_loss` accepts
-    the loss of transactions that only other servers have. `accept_unproven` accepts a new source
-    whose transactions cannot be compared with the relay's.
+    `accept_errant` is a GTID set that was written only on the new source. `accept_loss` accepts the
+    loss of transactions that only other servers have. `accept_unproven` accepts a new source whose
+    transactions cannot be compared with the relay's.
     """
 
     accept_errant: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
@@ -606,10 +621,11 @@ class Accepting(OfChannel):
 
 
 class Failover(Accepting):
-    """A request to change to the source `to`, by default the candidate after the current source.
+    """A request to make the relay replicate from the server `to`, by default the next configured
+    source address.
 
-    With `promotion`, the change is made only while the promotion with that id is in the state
-    `begun`.
+    If the failover is a step in promoting a replica, `promotion` is that promotion's id, and the
+    request is refused unless the promotion is in the state `begun`.
     """
 
     to: HostPort | None = None
@@ -617,11 +633,12 @@ class Failover(Accepting):
 
 
 class BeginPromotion(OfChannel):
-    """A request to record the start of a promotion.
+    """A request to record that the replica `candidate` is being promoted to source.
 
     `replaces` is the current source as the sender has seen it, and `is_lost` means that this source
     does not answer the sender. `had_semi_sync` means that semi-sync is already enabled on the
-    candidate. `abandons` is the id of a switched promotion whose candidate cannot be made writable.
+    candidate. `abandons` is the id of an earlier promotion to give up, because its server could not
+    be made writable after the relay had switched to it.
     """
 
     candidate: HostPort
@@ -633,8 +650,8 @@ class BeginPromotion(OfChannel):
 
 
 class FencedServer(Body):
-    """A server's settings before it is made read-only. `persisted` is its persisted
-    super_read_only.
+    """The settings of a database server before a promotion makes it read-only, saved so that they
+    can be restored. `persisted` is the value of super_read_only from SET PERSIST, if any.
     """
 
     address: HostPort
@@ -666,8 +683,8 @@ class Schedule(Body):
 
 
 class AdvancePromotion(OfChannel):
-    """A request to move the promotion with this id to its next state, with the settings found on
-    the old source.
+    """A request to record that the promotion of a replica to source has reached `state`. `fenced`
+    and `schedule` save the old source's read-only settings and scheduled events.
     """
 
     id: Annotated[int, Field(ge=1)]
@@ -760,10 +777,12 @@ _SettingsText = Annotated[str, Field(max_length=255)]
 
 
 class EditInstance(NameInstance):
-    """A request to change a recorded server. Omitted fields keep their values.
+    """A request to change the cluster's record of a database server. Omitted fields keep their
+    values.
 
     With `if_role`, the change is made only if the server currently has that role. `inherits` is
-    sent at the end of a seed, and says why the server that was copied is suspect.
+    sent after the server was cloned from a donor whose rows may differ from the source's, and gives
+    the reason.
     """
 
     identity: _ServerIdentity | None = None
@@ -780,7 +799,8 @@ class EditInstance(NameInstance):
 
 
 class ServerSighting(OfChannel):
-    """A report of what a client observed when it logged in to a server.
+    """A client's report of a database server's start time and settings, from which the leader
+    decides whether the server may have lost rows.
 
     `lax_flushing` lists the settings with which a crash loses rows, and `omissions` lists the
     settings with which replication skips rows. `binlog` is the server's newest binlog file.
@@ -797,10 +817,11 @@ class ServerSighting(OfChannel):
 
 
 class RecordVerification(OfChannel):
-    """A report that the server `identity` was compared with the server `against`.
+    """The result of `kingbus instance verify`, which compared the rows of the database server
+    `identity` with those of the server `against`.
 
-    `suspect_number` is the value in the server's record before the comparison. `is_complete` is
-    true if every table was compared.
+    `suspect_number` is the server's count of possible data losses before the comparison, so that a
+    loss in the meantime is noticed. `is_complete` is true if every table was compared.
     """
 
     identity: _ServerIdentity
@@ -829,8 +850,8 @@ class ExplainChoice(OfChannel):
 
 
 class Rewound(OfChannel):
-    """A report of the transactions that were undone on a server, and of the `file` that holds a
-    copy of them.
+    """A report that transactions which never reached the relay were undone on a former source, so
+    that it can become a replica. `file` holds a copy of these transactions.
     """
 
     address: HostPort
@@ -840,9 +861,11 @@ class Rewound(OfChannel):
 
 
 class CompareCandidates(Accepting):
-    """A request to compare the relay with the stored candidates, or only with the server `to`.
+    """A request to check which database servers could replace the source, by comparing their
+    transactions with the relay's. All configured source addresses are checked, or only the server
+    `to`.
 
-    The servers in `replicas` are only listed.
+    The addresses in `replicas` are listed without a check.
     """
 
     to: HostPort | None = None
@@ -851,25 +874,28 @@ class CompareCandidates(Accepting):
 
 
 class AcceptGap(OfChannel):
-    """A request to accept that the relay will never have these transactions.
+    """A request to continue replication without transactions that the source purged before the
+    relay received them.
 
-    `gtid_set` must be exactly the set that the error message named.
+    `gtid_set` must be exactly the missing set that the replication error reported.
     """
 
     gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class GiveUp(OfChannel):
-    """A request to give up transactions that the relay has and the next source lacks.
+    """A request to continue with a new source although that server lacks transactions which the
+    relay has already received.
 
-    `gtid_set` must be exactly the set that the error message named.
+    `gtid_set` must be exactly the missing set that the refused failover reported.
     """
 
     gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class LeftOut(OfChannel):
-    """A report of all transactions that a restored server has skipped.
+    """A report of the transactions (`gtid_set`) that a point-in-time recovery deliberately skipped
+    on a restored database server.
 
     For MariaDB, `server_uuid` is `mariadb-server-ID`.
     """
@@ -881,8 +907,8 @@ class LeftOut(OfChannel):
     tables cannot become the source.
     """
     since: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
-    """The GTID set that the server had before it began to skip the tables that `only` does not
-    list.
+    """For a recovery of only some tables: the restored server's executed GTID set at the moment
+    when the table filter began.
     """
 
 
@@ -928,7 +954,9 @@ class NoteBackup(Body):
 
 
 class ForgetBackup(Body):
-    """A backup to forget, so that the archive keeps no files for it."""
+    """A request to unregister a database backup, so that the archive no longer keeps the binlog
+    files needed to roll that backup forward.
+    """
 
     name: BackupName
 
@@ -969,8 +997,8 @@ class AskToJoin(Body):
 
 
 class AdmitMember(Body):
-    """A joining node's request as a member forwards it to the leader, with only the hash of the
-    secret.
+    """An internal request that asks the leader to add a node which presented a join token. It
+    carries the SHA-256 hash of the token's secret, not the secret itself.
     """
 
     secret_hash: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
@@ -1005,9 +1033,11 @@ class StartServer(OfChannel):
 
 
 class BeginRecovery(OfChannel):
-    """A request to begin a recovery, which shows a restored server the log only up to a chosen end.
+    """A request to begin a point-in-time recovery, in which a server restored from a backup
+    replicates only up to a chosen point.
 
-    The end is right `before` or `after` one transaction, or at the time `until` (UTC by default).
+    That point is right `before` or `after` the transaction with this GTID, or the time `until` (UTC
+    by default).
     """
 
     before: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
@@ -1020,7 +1050,9 @@ class BeginRecovery(OfChannel):
     relay's binary log has them.
     """
     empties: StrictBool = False
-    """For MariaDB: send the server empty transactions in place of the transactions in `without`."""
+    """For MariaDB: whether the relay replaces the transactions listed in `without` by empty
+    transactions, so that the restored server skips their changes.
+    """
     only: Tables | None = None
     """The only tables whose changes the restored server receives, or null for all tables."""
 
@@ -1048,8 +1080,8 @@ class NameRecovery(Body):
 
 
 class RenewRecovery(NameRecovery):
-    """An internal request between members to extend a recovery that is in use until the Unix time
-    `expires`.
+    """An internal request between nodes to postpone the expiry of a running point-in-time recovery
+    to the Unix time `expires`.
     """
 
     expires: Annotated[StrictInt, Field(gt=0)]

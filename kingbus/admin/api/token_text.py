@@ -1,10 +1,8 @@
-"""The text of a join token, which is copied to the node that will join.
+"""Formats and parses join tokens, the one-time credentials with which a new node joins the cluster.
 
-    kbjoin1_FINGERPRINT_SECRET
-
-The fingerprint is that of the cluster's certificate authority, so the node finds the right cluster
-before it shows the secret. The cluster knows only a hash of the secret, and the token by the first
-digits of that hash.
+A token has the form `kbjoin1_FINGERPRINT_SECRET`. The fingerprint identifies the cluster's
+certificate authority, so the node can verify the cluster before it sends the secret. The cluster
+stores only a hash of the secret, whose first digits are the token's id.
 """
 
 import hashlib

@@ -38,10 +38,11 @@ _log = get_logger("admin")
 
 
 class ChannelOperations:
-    """The admin operations that list, add and remove channels.
+    """The admin operations that list, add and remove replication channels, each of which relays one
+    source server.
 
-    `channels` returns the channels that this node serves, by name. `purger` knows the replicas of
-    all members.
+    `channels` returns this node's channels by name. `purger` is used to find the replicas that are
+    still connected to a channel on any node.
     """
 
     TAG = "channels"

@@ -1,5 +1,5 @@
-"""The part of the replication status of a source that only the cluster's leader knows.
-`source_status` adds the rest.
+"""Builds the status of replication from the source on the Raft leader, the only node that is
+connected to the source. The node that received the request adds the GTID sets in `source_status`.
 """
 
 from dataclasses import dataclass
@@ -47,8 +47,8 @@ class LeaderStatus:
         found.known_loss = self.known_loss()
         if found.mysql_addr:
             found.failover = self.guards.readiness()
-            # List the servers' problems first, because they may be the reason why no failover is
-            # possible.
+            # List the database servers' problems before the problems of automatic failover, because
+            # an unhealthy replica may be the reason why no failover is possible.
             found.problems += views.problems(list(self.instances.watch.problems()))
             found.problems += views.problems(self.guards.problems(status.address, found.failover))
             found.instances = self.instances.rows()

@@ -1,9 +1,10 @@
-"""Opens and closes this node's listener for replicas, according to the configuration in the log.
+"""Opens and closes the port on which this node accepts replicas (the listener), according to the
+configuration in the Raft log.
 
-The log stores the address, the users, and whether the listener is started. `start` binds the port
-before it proposes, so that a port in use changes nothing. `reconcile` applies the stored
-configuration after a restart and whenever the applied state changes. The users are set before the
-port opens, because a replica that connects immediately would otherwise be refused.
+The Raft log stores the address, the users, and whether the port should be open. `start` binds the
+port before it stores anything, so that a port in use changes nothing. `reconcile` applies the
+stored configuration after a restart and after every change. The users are set before the port
+opens, because a replica that connects immediately would otherwise be refused.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -43,9 +44,10 @@ LISTENER_USERS_MAX: Final = 15
 
 
 class ListenerControl:
-    """Starts and stops this node's listener for one channel, and keeps it in step with the log.
+    """Opens and closes the port on which this node serves one channel's binary log to replicas,
+    following the configuration in the Raft log.
 
-    `store` replicates a configuration and returns once this node has applied it.
+    `store` writes a configuration to the Raft log and returns once this node has applied it.
     """
 
     def __init__(
@@ -120,8 +122,9 @@ class ListenerControl:
         async with self._lock:
             before = self._server.address
             config = await self._build_listener_config(address, user, password, admin=admin)
-            # A port that is already open keeps the stored password until the new one is stored. A
-            # new port gets the new users before it opens.
+            # If the port is already open, keep accepting the old password until the new
+            # configuration is in the Raft log. Otherwise set the new users first, so that the first
+            # replica can log in.
             opens = before != requested
             try:
                 if opens:
@@ -130,8 +133,8 @@ class ListenerControl:
                 if config != self.stored:
                     await self._store(config)
             except BaseException:
-                # Undo the bind even after a cancellation, because a listener that is not stored
-                # must not stay open.
+                # Restore the previous port even if this task was cancelled, because the new port
+                # must not stay open when its configuration never reached the Raft log.
                 with trio.CancelScope(shield=True):
                     await self._restore_previous_address(before)
                 self.apply_users()
@@ -146,8 +149,8 @@ class ListenerControl:
         return neighbours is not None and neighbours.is_leaving(self._member_id, channel)
 
     async def stop(self) -> None:
-        """Send the replicas to other nodes, store the listener as stopped, and close it and its
-        dumps.
+        """Stop serving replicas on this node: move them to other nodes, record the stop in the Raft
+        log, and close the port and its remaining connections.
         """
         if self._neighbours is None:
             await self._store_stopped_and_close()
@@ -170,9 +173,10 @@ class ListenerControl:
             await self._server.stop()
 
     async def end(self) -> None:
-        """Close the listener because the node is shutting down.
+        """Close the port for replicas because the node is shutting down.
 
-        The listener stays started in the log, but this process does not open it again.
+        The Raft log still marks the port as started, so it reopens after a restart, but not in this
+        process.
         """
         self._has_ended = True
         await self._server.stop()
@@ -213,8 +217,8 @@ class ListenerControl:
             self._is_provisional = is_first
 
     async def move(self, address: Address) -> None:
-        """Open the listener at another address with its stored users. `settle` stores the address
-        later.
+        """Open the port for replicas at a new address, with the same users as before. `settle`
+        later writes the new address to the Raft log.
         """
         async with self._lock:
             pending = copy_protobuf_message(self.stored or ServerConfig())
@@ -242,11 +246,11 @@ class ListenerControl:
             self._apply_users_of_config(config)
 
     async def settle(self) -> None:
-        """Store the configuration with which the port for replicas was opened at startup, and then
-        apply the stored configuration.
+        """Write to the Raft log the address and users with which this node opened its port for
+        replicas at startup, and then apply the stored configuration.
 
-        A node that replaces another member finds its predecessor's listener in the Raft log, and
-        keeps that listener.
+        If this node replaces a failed node, the Raft log already has the failed node's
+        configuration, which takes precedence.
         """
         if self._is_provisional:
             await self._catch_up()
@@ -279,10 +283,11 @@ class ListenerControl:
     async def _build_listener_config(
         self, address: str, user: str, password: str, *, admin: bool = False
     ) -> ServerConfig:
-        """Build the listener's configuration for the log.
+        """Build the configuration of this node's port for replicas (address and users) for the Raft
+        log.
 
-        The stored password verifier is kept if the user and the password are unchanged. Earlier
-        users of this listener are kept, because replicas may still log in as those users.
+        The stored password hash is kept if the user and the password are unchanged. Users from
+        earlier `server start` commands are kept, because replicas may still log in as those users.
         """
         earlier = list(self.stored.users) if self.stored is not None else []
         users = [each for each in earlier if each.name == user]
@@ -298,8 +303,9 @@ class ListenerControl:
         if users and (
             tuple(users[0].rights) != rights or stored_fast_auth_digest(users[0]) is None
         ):
-            # Create the user anew if the rights changed, or if an earlier version stored the user
-            # without a digest.
+            # Discard the stored user so that the password is hashed again, if the rights have
+            # changed or if an older kingbus version stored no digest for `caching_sha2_password`
+            # fast logins.
             users = []
         if has_capture_options(self._cluster_users().get(user, User())):
             _log.warning("the cluster's user of this name replaces the listener's", user=user)
@@ -332,7 +338,9 @@ class ListenerControl:
 
     @property
     def own_users(self) -> Sequence[User]:
-        """The users that this listener was started with."""
+        """The accounts that `kingbus server start` created for this node's port for replicas, as
+        opposed to the cluster-wide accounts.
+        """
         config = self._pending or self.stored
         return config.users if config is not None else ()
 
@@ -347,8 +355,9 @@ class ListenerControl:
         need not wait for the next `reconcile`.
         """
         users, own = self._applied
-        # Keep the listener's current users while the lock is held, because the task that holds the
-        # lock may have set users that are not stored yet.
+        # While another task holds the lock to reconfigure the port, do not reload this node's local
+        # users from the Raft log. That task may have installed new users which are not in the Raft
+        # log yet.
         present = own if self._lock.locked() else list(self.own_users)
         if users is not self._cluster_users() or present != own:
             self._apply_merged_users(present)

@@ -1,4 +1,6 @@
-"""The admin routes for this node's listeners. The module `listener` runs each listener."""
+"""The admin API routes that open, close and show the ports on which this node accepts replicas. The
+module `listener` manages the ports themselves.
+"""
 
 import contextlib
 from collections.abc import Callable
@@ -35,7 +37,7 @@ SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 
 
 class ListenerConfigStore:
-    """Stores the configuration of the members' listeners in the log."""
+    """Writes to the Raft log the address and users of the port on which a node accepts replicas."""
 
     def __init__(self, *, node: RaftDriver, relays: Relays, forward: Forward) -> None:
         self._node = node
@@ -43,12 +45,16 @@ class ListenerConfigStore:
         self._forward = forward
 
     async def store(self, config: ServerConfig) -> None:
-        """Replicate a listener's configuration, and wait until it is applied here."""
+        """Have the leader write the configuration of a node's port for replicas to the Raft log,
+        and wait until this node has applied the entry.
+        """
         await self._forward("PUT", SET_LISTENER_CONFIG_PATH, config)
 
     @LeaderCall("PUT", SET_LISTENER_CONFIG_PATH)
     async def set_server(self, body: object) -> str:
-        """Store the configuration of a member's listener."""
+        """On the leader, write the address and users of one node's port for replicas to the Raft
+        log.
+        """
         config = unpacked(body, ServerConfig())
         self._node.cluster.require(config.member_id)
         await propose(self._node, self._relays.state, Command(server_config=config))
@@ -56,7 +62,9 @@ class ListenerConfigStore:
 
 
 class ServerOperations:
-    """Starts, stops and shows the listeners of the node that was asked."""
+    """The admin operations that open, close and show the port for replicas on the node that
+    receives the request.
+    """
 
     TAG = "server"
 
@@ -91,7 +99,9 @@ class ServerOperations:
     async def _check_listener_user_allowed(
         self, request: schema.StartServer, caller: Caller
     ) -> None:
-        """Raise ForbiddenError if the listener's user would exceed the caller's rights."""
+        """Raise ForbiddenError if the account that `server start` would create needs rights that
+        the caller lacks, or would override an existing account that the caller may not change.
+        """
         if caller.role < Role.ADMIN:
             if request.admin:
                 raise ForbiddenError(
@@ -99,14 +109,14 @@ class ServerOperations:
                     hint="omit `admin`",
                 )
             if self._users.has_admin_named(request.user):
-                # Refuse an administrator's name, because on this node the listener's own user would
-                # take precedence over the administrator.
+                # Refuse an existing administrator's name, because the account that `server start`
+                # creates would override that administrator's account on this node.
                 raise ForbiddenError(
                     f"user {request.user} is an administrator", hint="start it with another user"
                 )
-        # Refuse to hide a cluster-wide user if the caller is no administrator or is bound to a
-        # channel. Such callers cannot list the cluster's users, so they would not notice the
-        # conflict.
+        # Only an unrestricted administrator may create a node-local account that overrides a
+        # cluster-wide account of the same name. Other callers cannot list all accounts, so they
+        # would not notice the conflict.
         if (caller.role < Role.ADMIN or caller.channel) and await self._would_shadow_cluster_user(
             request
         ):
@@ -116,8 +126,8 @@ class ServerOperations:
             )
 
     async def _would_shadow_cluster_user(self, request: schema.StartServer) -> bool:
-        """Return whether the listener's user would newly take precedence over a cluster user of
-        that name.
+        """Return whether `server start` would create a node-local account that overrides a
+        cluster-wide account of the same name, and does not do so already.
         """
         accounts = [(each.name, each.host, each.listener_of) for each in self._users.all()]
         if (request.user, ANY_HOST, []) not in accounts:
@@ -133,7 +143,9 @@ class ServerOperations:
         failures=CHANGE_ERROR_STATUSES,
     )
     async def stop(self, request: schema.OfChannel) -> str:
-        """Close the listener and its dumps; it stays closed over restarts."""
+        """Close this node's port for replicas and end their binlog streams. The port stays closed
+        after a restart.
+        """
         await (await self._get_channel_after_catch_up(request.channel)).listener.stop()
         return ""
 
@@ -172,8 +184,8 @@ class ServerOperations:
         failures=(404,),
     )
     async def newest(self, channel: ChannelName = "") -> replies.NewestData:
-        """Locate the newest transaction, which `kingbus server check` then reads from each
-        listener.
+        """Return the binlog file and position of the newest transaction. `kingbus server check`
+        reads that transaction from every node to test that replicas are served.
         """
         log, is_current = self._channel(channel).relay, False
         with contextlib.suppress(UnavailableError):
@@ -207,7 +219,9 @@ class ServerOperations:
         failures=(404,),
     )
     def nodes(self, channel: ChannelName = "") -> replies.ReplicaSourcesData:
-        """List the nodes and the settings that a replica needs to follow the whole cluster."""
+        """List the nodes that accept replicas, with the settings that a replica needs to fail over
+        between these nodes.
+        """
         properties = self._channel(channel).properties
         return replies.ReplicaSourcesData(
             group_name=properties.group_name,
@@ -226,8 +240,8 @@ class ServerOperations:
                     leaving=node.is_leaving,
                 )
                 for node in properties.source_nodes()
-                # List no nodes until the cluster has generated its identity, because the group name
-                # may still change.
+                # List no nodes until a new cluster has generated its permanent id, because the
+                # group name that replicas store for connection failover may change until then.
                 if self._relays.state.has_identity
             ],
         )

@@ -71,8 +71,8 @@ FORGET_SOURCE_PATH: Final = "/internal/source/forget"
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
 _SOURCE_ROUTE_ERROR_STATUSES: Final = (*CHANGE_ERROR_STATUSES, 502)
 
-# This limits the check of a new source. The limit is documented, and is short because an operator
-# waits for the reply.
+# The timeout for testing the login and settings of a new source server. The manual documents this
+# value, which is short because an operator is waiting for the reply.
 SOURCE_CHECK_SECONDS_MAX = 10.0
 _SET_SOURCE_HINT = "kingbus source set --addr HOST:PORT --user USER"
 _START_FROM_WORDS = frozenset({"earliest", "now"})
@@ -84,9 +84,10 @@ def _has_failed_over(applied: AppliedState, body: Any) -> bool:
 
 
 def _failover_hint(body: Any) -> str:
-    """Advise checking the status before repeating a failover that names no address.
+    """Return the hint to show when the reply to a failover request was lost.
 
-    If the first attempt succeeded, a second attempt would move on to yet another candidate.
+    A request without an address must not be repeated blindly: if the first attempt succeeded, a
+    second would switch to yet another server. The hint therefore says to check the status.
     """
     names_source = bool(body and body.get("to"))
     return "" if names_source else "kingbus source status shows the present source"
@@ -109,10 +110,11 @@ class SourceOperations:
         ask_member: Callable[[int, str, float], Awaitable[Answer]],
         begins_trial: bool = False,
     ) -> None:
-        """Assemble the operations for one channel's source.
+        """Assemble the admin operations for the source server of one replication channel.
 
-        `begins_trial` means that this node was restored as a trial, while the original cluster may
-        still replicate from the source. For `ask_member` see `SourceReach`.
+        `begins_trial` means that this node was restored from the archive as a test, while the
+        original cluster may still replicate from the source. `ask_member` makes another node try to
+        log in to the source.
         """
         self._begins_trial = begins_trial
         self._channel = channel
@@ -291,9 +293,10 @@ class SourceOperations:
 
     @LeaderCall("PUT", FORGET_SOURCE_PATH)
     async def forget(self) -> str:
-        """Remove the stored source.
+        """Remove the saved source settings, as RESET REPLICA ALL does.
 
-        An empty record remains, so that the source in the configuration file is not stored again.
+        An empty record remains in the Raft log, so that the source from the configuration file is
+        not saved again at the next start.
         """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -402,17 +405,18 @@ class SourceOperations:
         return ""
 
     async def store_initial_source(self, config: SourceConfig, password: str) -> None:
-        """Store the source from the configuration file if no source was ever stored, without
-        connecting to it.
+        """At a cluster's first start, write the source settings from the configuration file to the
+        Raft log. Do nothing if a source was ever saved before.
 
-        An unreachable source must not keep a node from starting; the receiver retries.
+        The source is not contacted, because an unreachable source must not keep a node from
+        starting. Replication retries later.
         """
         async with self.stored.lock:
             if not self.has_never_stored_source:
                 return
             await self._propose_source(config, password)
-        # Approve the configured addresses for automatic failover explicitly, because the Raft log
-        # may already have a list of approved addresses.
+        # If the Raft log already has a list of servers that automatic failover may log in to, add
+        # the addresses from the configuration file to that list.
         if self._channel_log.state.choice is not None:
             await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
 
@@ -433,8 +437,8 @@ class SourceOperations:
         return self._begins_trial if default is None else bool(default.trial)
 
     async def record_trial_restore(self) -> None:
-        """Record in the log that this cluster is a trial restore, for the members that join
-        later.
+        """Record in the Raft log that this cluster was restored from the archive only as a test, so
+        that nodes which join later also avoid interfering with the original cluster.
         """
         if self._begins_trial and not self._channel and self._relays.state.source_config is None:
             async with self.stored.lock:
@@ -444,8 +448,8 @@ class SourceOperations:
                     )
 
     async def record_flavor(self) -> None:
-        """Store the flavor if MariaDB was detected, because older leaders assume MySQL if no flavor
-        is stored.
+        """Write `mariadb` into the saved source settings once the source is detected to be MariaDB.
+        A leader of an older kingbus version would otherwise treat the source as MySQL.
         """
         if self._needs_mariadb_flavor_stored():
             async with self.stored.lock:
@@ -473,12 +477,12 @@ class SourceOperations:
         return config
 
     async def replace(self, config: SourceConfig, password: str) -> None:
-        """Replace the stored source with the source given on the command line, unless they are
-        equal.
+        """Replace the saved source settings with those from the node's command line, if they
+        differ.
 
-        The stored password is kept if the user is the same; see `daemon.configured.given_password`.
-        The stored addresses are kept if the command line still names an address from before a
-        failover.
+        The saved password is kept if the user is the same; see `daemon.configured.given_password`.
+        The saved addresses are kept if the command line still names the source from before a
+        failover, so that a restart does not undo the failover.
         """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -491,7 +495,8 @@ class SourceOperations:
                 await self._propose_source(config, password if kept is None else kept.reveal())
 
     def is_stored(self, config: SourceConfig, password: str | None) -> bool:
-        """Return whether the log already has this configuration, whether started or not.
+        """Return whether the source settings in the Raft log equal `config`, ignoring whether
+        replication is started.
 
         If `password` is None, the passwords are not compared.
         """

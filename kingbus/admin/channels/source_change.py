@@ -33,10 +33,11 @@ def apply_change_source_sql(
 def merge_source_change(
     stored: SourceConfig | None, change: schema.ChangeStoredSource
 ) -> schema.StartSource:
-    """Merge a partial change with the stored source, and return the result as one complete request.
+    """Fill in a partial update of the source's connection settings from the saved settings, and
+    return a complete `StartSource` request.
 
-    Fields that have a default in `StartSource` are taken from the stored source here. The other
-    fields are kept when the result is stored. Raises BadRequestError.
+    Only the fields that would otherwise fall back to a default are copied here. The other fields
+    keep their values when the request is saved. Raises BadRequestError.
     """
     before = stored if stored is not None else SourceConfig()
     given = change.model_dump(exclude_unset=True, exclude={"tls", "channel"})
@@ -56,8 +57,8 @@ def merge_source_change(
 
 
 def _validate_source_settings(before: SourceConfig, **fields: object) -> schema.StartSource:
-    """Validate the settings, but accept the stored addresses, so that a stored typo blocks no
-    change.
+    """Validate new source settings without checking the already saved host names again. A mistyped
+    host that was saved earlier would otherwise block every further change.
     """
     return schema.StartSource.model_validate(fields, context=tuple(before.addresses))
 

@@ -64,10 +64,11 @@ class SourceGaps:
         self._propose = propose
 
     def _candidate_logins(self, stored: SourceConfig, password: str) -> list[Login]:
-        """List logins for the servers that an error about missing transactions may have named.
+        """List logins for the database servers that an operator's `source give-up` or `source
+        accept-gap` may refer to.
 
-        First comes the server that was last refused as the next source, which may not be stored.
-        The source and the candidates follow.
+        The server to which a failover was last refused comes first, even if it is not configured.
+        The current source and the other configured addresses follow.
         """
         refused = self._receiver.candidates.refused
         found = {} if refused is None else {refused.address: refused}
@@ -83,8 +84,6 @@ class SourceGaps:
         """
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
-
-    # -- what only the relay has --------------------------------------------------------------
 
     def _require_source_records(self) -> SourceRecords:
         if not self._receiver.records.is_logged:
@@ -103,8 +102,9 @@ class SourceGaps:
             raise ConflictError(f"{unknown} is not in the log")
         if left_out_at(records.choice(stored), server_uuid) != gtids:
             choice = record_restored_server(records.choice(stored), server_uuid, gtids)
-            # Drop the oldest records of skipped transactions, which come last, until the list fits
-            # its limit. The size is limited because every stored state contains all records.
+            # Drop the oldest records (at the end of the list) of transactions that recoveries
+            # skipped, until the list fits its size limit. The limit exists because every snapshot
+            # of the cluster's state contains the whole list.
             notes = choice.restored
             while (
                 len(notes) > 1
@@ -114,8 +114,9 @@ class SourceGaps:
             await records.choose(choice)
 
     async def give_up(self, stored: SourceConfig, password: str, gtids: GtidSet) -> None:
-        """Allow the next source to lack exactly this GTID set, although the relay has it. Replicas
-        that have applied these transactions keep them.
+        """Carry out `kingbus source give-up`: allow a failover to a server that lacks exactly the
+        transactions `gtids`, although the relay has them. Replicas that have already applied these
+        transactions keep them.
         """
         records = self._require_source_records()
         choice = records.choice(stored)
@@ -126,15 +127,17 @@ class SourceGaps:
             await self._wake_waiting_receiver(stored)
             return
         if gtids.overlaps(self._relay.state.accepted_gap):
-            # Refuse to give up transactions that were accepted as a gap, because replicas would
-            # then pass the gap without an error and never get these rows.
+            # Refuse GTIDs that the relay never received and only marked as missing with `source
+            # accept-gap`. Giving them up would remove the error for replicas that lack them, so
+            # those replicas would silently miss rows.
             raise ConflictError(
                 f"the relay never had {gtids}: it was accepted as a gap of the next source",
                 hint="change to that server: kingbus source failover --to HOST:PORT",
             )
         examined, info = await self._find_server_lacking(stored, password, gtids)
         choice = copy_with_next_number(records.choice(stored))
-        # Handle a restored server that has executed these GTIDs, but only as empty transactions.
+        # A server whose gtid_executed contains the GTIDs was restored with empty transactions in
+        # their place. Record these transactions as skipped on that server.
         if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
             left_out = left_out_at(before, info.server_uuid).union(gtids)
@@ -155,8 +158,8 @@ class SourceGaps:
     async def _find_server_lacking(
         self, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> tuple[ExaminationResult, SourceInfo]:
-        """Find the server that lacks exactly this GTID set and is otherwise fit. Raises
-        ConflictError.
+        """Find the failover candidate that lacks exactly the transactions `gtids` and could
+        otherwise become the source. Raises ConflictError if there is no such server.
         """
         refusal = ConflictError(
             f"no server that could be the source lacks {gtids}",
@@ -195,15 +198,14 @@ class SourceGaps:
                 return examined, info
         raise refusal
 
-    # -- what only a source had ---------------------------------------------------------------
-
     def _find_history_difference(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
-        """Find the record of a server that has lost transactions which the relay has, if
-        `accept_gap` should resolve that case, and otherwise return None.
+        """For `kingbus source accept-gap`, find the record of a database server that has lost
+        transactions which the relay has, for example in a crash. Return None if there is no such
+        record.
 
-        A difference with the current source comes first. Otherwise look for a server that has lost
-        exactly `gtids` and is to replace the source. That server may not be stored yet, because a
-        failover to it is refused until the gap is accepted.
+        The current source is preferred. Otherwise look for a future source that has lost exactly
+        `gtids`. That server may not be configured yet, because a failover to it is refused until
+        the loss is accepted.
         """
         source, differing = self._relay.state.source, self._relay.state.differing
         differs = differing.against(source.source_uuid) if source is not None else None
@@ -216,11 +218,12 @@ class SourceGaps:
     async def _accept_source_history(
         self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> None:
-        """Continue with a source that has lost `gtids`, which must be exactly the reported set.
+        """Resume replication from a source that has lost the transactions `gtids` and may have
+        reused their GTIDs. `gtids` must be exactly the set that the replication error reported.
 
-        The transactions that the source has written beyond the relay's executed set become a gap.
-        As a result, a replica that has the lost transactions is refused, and a rebuilt replica is
-        accepted.
+        The source's transactions beyond the relay's executed set are marked as a gap. A replica
+        that still has the lost transactions cannot cross the gap and gets an error, while a replica
+        rebuilt from the source is accepted.
         """
         address, lost = differs.source_address, decode_lost_gtids(differs)
         if not lost:
@@ -256,12 +259,13 @@ class SourceGaps:
     async def accept_gap(
         self, stored: SourceConfig, password: str, gtids: GtidSet, *, running: str = ""
     ) -> None:
-        """Continue without exactly this GTID set, which the source has purged and the relay lacks.
+        """Carry out `kingbus source accept-gap`: resume replication without the transactions
+        `gtids`, which the source purged before the relay received them.
 
-        Raises ConflictError for any other set, because transactions that the source still has would
-        be lost. The same applies while the relay replicates from another candidate (`running`) that
-        has the transactions. If the current source's history differs from the relay's, `gtids` must
-        instead be the set that the source has lost.
+        Raises ConflictError unless `gtids` is exactly the missing set, so that no available
+        transaction is dropped. Also raises it while the relay replicates from another server
+        (`running`) that has the transactions. If the source itself has lost transactions, `gtids`
+        must instead be that lost set.
         """
         if stored.mode == POSITION_MODE:
             raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
@@ -295,8 +299,9 @@ class SourceGaps:
         )
         _log.warning("a gap was accepted", gtids=str(missing), source=info.address)
         if stored.started:
-            # Propose the unchanged configuration to wake the receiver, which has stopped at the gap
-            # and waits for an operator.
+            # Replication stopped when it found the purged transactions, and waits for a
+            # configuration change. Write the unchanged source settings to the Raft log again to
+            # make it retry.
             await self._propose(Command(source_config=stored))
 
     def _gtids_purged_but_needed(self, info: SourceInfo) -> GtidSet:
@@ -308,9 +313,11 @@ class SourceGaps:
     async def _find_server_with_gap(
         self, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> SourceInfo:
-        """Return the server that has purged exactly this GTID set, or else the current source.
+        """Query the database server that `source accept-gap` refers to: the server that has purged
+        exactly `gtids`, or else the current source.
 
-        A candidate that no operator has named is considered only if the source cannot be queried.
+        The target of the last refused failover is tried first. Other configured servers are tried
+        only if the current source cannot be queried.
         """
         candidates = self._receiver.candidates
         named = [] if candidates.refused is None else [candidates.refused]
@@ -351,8 +358,8 @@ class SourceGaps:
 
 
 def _gtids_missing_on_server(examined: ExaminationResult) -> GtidSet:
-    """Return the transactions that disqualify a server as the source, because they are missing or
-    empty there.
+    """Return the GTIDs that the relay has but that a failover candidate lacks, or has executed only
+    as empty transactions.
     """
     known, info, decision = examined.known, examined.report.info, examined.decision
     if decision.differs is not None:

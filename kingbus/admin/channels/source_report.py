@@ -1,5 +1,5 @@
-"""Lets the leader query the source's GTIDs on behalf of a member whose replica is ahead of the
-relay.
+"""When a replica connects with GTIDs that the relay has not received yet, its node asks the leader
+whether the source has those transactions. This module implements that request.
 """
 
 import contextlib
@@ -43,10 +43,10 @@ class Receiver(Protocol):
 
 
 class SourceReporter:
-    """The leader's side of the source report for one channel. It opens at most one connection to
-    the source.
+    """Runs on the leader, and tells other nodes which transactions the source has that the relay
+    has not received yet. It opens at most one extra connection to the source.
 
-    `password_of` returns the stored password of a user, and `clock` is the receiver's wall clock.
+    `password_of` returns the saved password of a source account, and `clock` returns the Unix time.
     """
 
     def __init__(
@@ -135,14 +135,14 @@ def _source_address_and_uuid(state: RelayState) -> tuple[str, str]:
 
 
 def has_source(state: RelayState) -> bool:
-    """Return whether a source may still deliver transactions.
+    """Return whether the relay can still expect transactions from a source server.
 
-    That is not so if no source is stored, or if the source's GTIDs are known to stand for other
-    transactions than the relay's.
+    The answer is false if no source is configured, or if the source is known to use the relay's
+    GTIDs for different transactions.
     """
     if state.source is not None and not state.source.member_id:
-        # A log that no member has received was restored from a backup, so a source has yet to
-        # continue it.
+        # No node is recorded as having received this binary log, so it was restored from a backup.
+        # Expect that a source will be configured to continue the log.
         return True
     if state.source_config is None or not state.source_config.addresses:
         return False

@@ -1,5 +1,6 @@
-"""The routes that show a channel's source. The leader supplies the data, and the local node
-completes it.
+"""The read-only admin API routes about a channel's source server: replication status, failover
+candidates and the `/primary` check. The node that receives a request fetches most of the data from
+the leader.
 """
 
 from collections.abc import Awaitable, Callable
@@ -35,9 +36,10 @@ leader would block the check for as long as any other request.
 
 
 class SourceStatus:
-    """The read-only routes for a channel's source, its candidates and its recorded servers.
+    """The read-only admin API routes that show a channel's source server, its failover candidates
+    and the other known database servers.
 
-    `replica_addresses` returns the addresses of a channel's replicas on all members.
+    `replica_addresses` returns the addresses of the channel's replicas on all nodes.
     """
 
     TAG = "source"
@@ -101,8 +103,9 @@ class SourceStatus:
         found: dict[str, str] = {"address": "", "closed": ""}
         with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
             found["address"] = await promotions.chosen()
-            # Ask the leader only about the source. Most checks are about other servers, and each
-            # call costs the leader a handshake.
+            # Contact the leader only if the load balancer asks about the current source. Most
+            # checks are about replicas and can be answered locally, which saves the leader a
+            # connection handshake for each.
             if _is_same_address(address, found["address"]):
                 body = {"channel": channel} if channel else {}
                 found = await self._forward("GET", PRIMARY_CHECK_PATH, body, wait=False)
@@ -151,8 +154,9 @@ class SourceStatus:
         }
         body: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is None:
-            # The replicas' addresses are not sent to the leader, because a leader of an earlier
-            # version would log in to them.
+            # Append the connected replicas to the result here instead of sending their addresses to
+            # the leader. A leader of an older kingbus version would log in to those addresses with
+            # the source's password.
             replicas = await self._replica_addresses(channel)
             return add_unchecked_replica_rows(
                 await self._compare_candidates_on_leader(body), replicas, channel
@@ -189,8 +193,8 @@ class SourceStatus:
         except ForwardedError as error:
             if status_of(error) != 400 or "accept_loss" not in body:
                 raise
-            # A leader of 0.2.0 refuses `accept_loss`, and does not have the check that this field
-            # waives.
+            # Retry without `accept_loss`, because a leader that runs kingbus 0.2.0 rejects the
+            # field. That version has no check for lost transactions, so the field is not needed.
             rest = {name: value for name, value in body.items() if name != "accept_loss"}
             found = await self._forward("GET", CANDIDATES_PATH, rest)
         return found

@@ -40,8 +40,8 @@ from kingbus.texts import escape_and_truncate
 
 AUDIT_LINES_PATH: Final = "/internal/audit"
 CONNECTING_CHANGE_STARTED: Final = "started; it connects to a server"
-"""The text logged in place of a refusal when a change that connects to a server begins, before its
-result is known.
+"""The status text of the audit line that is written before an admin request makes a node connect to
+a database server. The request's result is not known yet at that time.
 """
 COMPARE_CANDIDATES_ACTION: Final = "GET /binlog/syncer/candidates"
 _ROUTINE_COMPARISON_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
@@ -105,10 +105,11 @@ class AuditRecords:
 
 
 class Audit:
-    """Writes audit lines on the node that received the request, and sends them to the leader.
+    """Records who requested which change on this node, and sends these audit lines to the leader,
+    which replicates them to all nodes.
 
-    `node` is this node's name, `held` returns the replicated lines, and `state_of` returns a
-    channel's state.
+    `node` is this node's name, `held` returns the replicated audit log, and `state_of` returns a
+    replication channel's state.
     """
 
     TAG = "audit"

@@ -16,7 +16,9 @@ CATCH_UP_SECONDS_MAX: Final = 10.0
 
 
 class LaggingError(UnavailableError):
-    """There is a leader, but this node is too far behind it."""
+    """The cluster has a Raft leader, but this node has not applied enough of the Raft log to answer
+    a request with current data.
+    """
 
 
 async def catch_up(node: RaftDriver) -> None:

@@ -242,7 +242,9 @@ class LeaderRoute(Route, LeaderCall):
 
     @property
     def replier(self) -> Callable[..., Any]:
-        """The method that returns the reply."""
+        """The method whose result is sent to the HTTP client: `reply_from` if the route defines it,
+        and otherwise the handler that runs on the leader.
+        """
         return self.reply_from or self.perform
 
 

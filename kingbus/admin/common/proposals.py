@@ -1,4 +1,6 @@
-"""Proposes commands, after checking that every member understands them."""
+"""Appends commands to the Raft log, after checking that the kingbus version of every cluster node
+supports the command.
+"""
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.node.raft_driver import RaftDriver

@@ -136,7 +136,9 @@ def _member_version(member: Member, state: RelayState) -> str | None:
 
 
 def problems(raised: Iterable[Problem], member: str = "") -> list[replies.ProblemData]:
-    """Convert problems to reply models. A problem without a subject is attributed to `member`."""
+    """Convert health problems to their admin API models. A problem that names no affected server is
+    attributed to the cluster node `member`.
+    """
     return [
         replies.ProblemData(
             code=each.code,
@@ -220,7 +222,7 @@ def describe_receiver_status(
 
 
 def promotion(record: Promotion) -> replies.PromotionData:
-    """Convert the record of a promotion to its reply model."""
+    """Convert the stored record of a replica's promotion to source into its admin API model."""
     return replies.PromotionData(
         id=record.id,
         state=record.state,
@@ -377,8 +379,8 @@ def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
 
 
 def describe_archive_end(archive: "Archiver") -> dict[str, str | None]:
-    """Return the time and the GTID set up to which everything is archived, as fields of
-    `ArchiveData`.
+    """Return the latest time and GTID set to which a database can be recovered from the binlog
+    archive, as fields of `ArchiveData`.
     """
     until, gtids = archive.latest_recoverable_point()
     return {"recoverable_until": schema.time_text(until), "recoverable_gtid_set": str(gtids)}

@@ -30,7 +30,10 @@ class ApprovalChange:
 
 
 def approval_change_for_request(request: object) -> ApprovalChange | None:
-    """Return the addresses that a request adds or removes, or None if it does neither."""
+    """Return the database server addresses that an admin request would add to, or remove from, the
+    list at which automatic failover may log in. Return None if the request does not affect that
+    list.
+    """
     add: list[str] = []
     drop: list[str] = []
     match request:
@@ -41,7 +44,9 @@ def approval_change_for_request(request: object) -> ApprovalChange | None:
         case schema.AdvancePromotion(fenced=schema.FencedServer(address=address)):
             add = [address]
         case schema.EditInstance():
-            # Setting a priority, or a guard's note about a server, does not approve the address.
+            # Approve the address for automatic failover only if the request adds the server or sets
+            # its role or `may_promote`. Other edits, such as a new failover priority, do not
+            # approve it.
             is_bare = request.model_fields_set <= {"address", "channel"}
             if is_bare or request.role is not None or request.may_promote is not None:
                 add = [request.address]
@@ -72,8 +77,8 @@ async def update_approvals_around(
         try:
             await forward("PUT", CHANGE_APPROVALS_PATH, {"channel": named.channel, **fields})
         except UnavailableError as error:
-            # Ignore an unknown operation, because a leader that runs kingbus 0.4.0 stores no
-            # approvals.
+            # Ignore the error "no such operation". It comes from a leader that runs kingbus 0.4.0,
+            # which has no list of addresses approved for automatic failover.
             if error.code != NO_SUCH_OPERATION:
                 raise
 
@@ -83,7 +88,8 @@ async def update_approvals_around(
     if is_admin and named.drop:
         await change(drop=list(named.drop))
     elif is_admin and named.add:
-        # Ignore a failed approval, because the request itself has succeeded. The cluster's status
-        # then reports the approval as missing.
+        # Do not fail the admin request, which has already succeeded, if approving its server
+        # addresses for automatic failover fails. `kingbus status` then reports the missing
+        # approval.
         with suppress(KingbusError):
             await change(add=list(named.add))

@@ -1,4 +1,6 @@
-"""The leader's changes to the record of servers that have replicated only some tables."""
+"""Maintains, on the leader, the list of replicas that have received the changes of only some
+tables. Such a replica has incomplete data and must never become the source.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -18,7 +20,9 @@ from kingbus.texts import quote_shell_word
 
 _STORE_ATTEMPTS_MAX: Final = 3
 _FILTERED_LIST_BYTES_MAX: Final = 512 << 10
-"""The size limit for the list of filtered replicas, which is part of every stored relay state."""
+"""The size limit for the list of replicas that receive only some tables. The limit exists because
+every snapshot of the cluster's state contains the whole list.
+"""
 
 _log = get_logger("admin")
 
@@ -31,9 +35,11 @@ async def add(
     tables: Sequence[str] = (),
     since: bytes = b"",
 ) -> None:
-    """Record that a server replicates only some tables, so that it cannot become the source.
+    """Record that the replica with the server UUID `key` receives only some tables, so that it can
+    never become the source.
 
-    An existing entry is replaced only by a recovery, which passes `tables`.
+    An existing record is left unchanged, unless a point-in-time recovery passes its table list in
+    `tables`.
     """
     choice = records.choice(config)
     if get_table_filter_user(choice, key) and not tables:
@@ -75,15 +81,16 @@ async def _store(
 ) -> None:
     for attempts_left in reversed(range(_STORE_ATTEMPTS_MAX)):
         choice = records.choice(config)
-        # If no source is chosen yet, write a record without one, because this change must not
-        # choose a source.
+        # The list of table-filtered replicas is stored in the same record as the current source. If
+        # no source is known yet, leave the source fields empty, so that this write does not select
+        # one.
         if not choice.address:
             approved = choice.approved if choice.HasField("approved") else None
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
             return await records.choose(record_filtered_replica(choice, key, user, tables, since))
-        # Retry after a concurrent change, because the receiver also writes the record of the
-        # source.
+        # Retry if another task, such as the one that replicates from the source, changed the same
+        # `SourceChoice` record between our read and write.
         except ChoiceChangedError:
             if not attempts_left:
                 raise

@@ -119,8 +119,9 @@ class Guards:
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
-            # Send an empty list during maintenance. That pauses a guard of kingbus 0.3.0, which
-            # outside a promotion changes only the servers in this list.
+            # During maintenance, list no former sources to turn into replicas. A failover guard of
+            # kingbus 0.3.0 does not know maintenance mode, but outside a promotion it changes only
+            # the servers in this list.
             awaiting_rejoin=[] if is_paused else list_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
@@ -158,8 +159,8 @@ class Guards:
         def change(choice: SourceChoice) -> None:
             choice.is_guarded = request.is_guarded
             if not request.is_guarded:
-                # Forget the source's scheduled events, because only a guard keeps that record up to
-                # date.
+                # Without a failover guard, nobody keeps the saved list of the source's scheduled
+                # events (CREATE EVENT) up to date, so discard the list.
                 choice.ClearField("schedule")
             elif request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(event_schedule_to_record(request.schedule))
@@ -249,11 +250,12 @@ class Guards:
         reports = [report.facts for _, report in self._recent_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
-            # Let the leader's own login decide whether the server is down, because it may only be
-            # refusing the logins of the failover processes (guards).
+            # No failover guard could log in to this former source. Report it as down only if the
+            # leader cannot reach it either, because the server may merely be refusing the guards'
+            # account.
             return "down" if watch.judged(entry).verdict == "unreachable" else ""
-        # A report that shows the server as writable may date from before its crash, so it proves
-        # nothing.
+        # Report the former source as read-only only if a failover guard has seen it so. Otherwise
+        # report no state, because a report that it is writable may date from before its crash.
         facts = watch.facts(entry.address)
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""

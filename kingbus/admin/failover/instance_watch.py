@@ -66,7 +66,9 @@ REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 DOWN_REPORT_DELAY_SECONDS: Final = 10.0
 """A server is reported as a problem once it has been unreachable or unfit for this long."""
 OLD_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
-"""For this long after a promotion, the failed source counts as down unless it answers."""
+"""For this long after a failover, the failed source server is reported as down without a new check,
+unless it is seen to answer.
+"""
 _TICK_SECONDS: Final = 1.0
 _FAILED_LOGIN_CODES: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
@@ -77,8 +79,8 @@ replica is not reported as unfit.
 
 @dataclass(slots=True, kw_only=True)
 class _LastLogin:
-    """The result of the leader's last login to a server. It is valid only while `key` stays the
-    same.
+    """The outcome and timing of the leader's periodic logins to one database server. It is
+    discarded when the server's UUID, role or start time, or the source settings, change.
     """
 
     key: object
@@ -115,8 +117,9 @@ class InstanceWatch:
     ) -> None:
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
-        """The replication session during which the leader last read the source's start time and
-        settings, and when it did.
+        """The relay's connection to the source during which the leader last read the source's start
+        time and flush settings, and the time of that read. A new connection may mean a restart, so
+        it triggers another read.
         """
         self._relay = relay
         self._receiver = receiver
@@ -133,7 +136,8 @@ class InstanceWatch:
         """
         for entry in self._receiver.records.instances():
             if data := reported.get(entry.address):
-                # A report in another version's format is ignored.
+                # Ignore server facts that cannot be parsed, which a failover guard of a different
+                # kingbus version may send.
                 with contextlib.suppress(ValueError):
                     self._facts[entry.address] = trio.current_time(), Facts.from_json(data)
 
@@ -142,10 +146,11 @@ class InstanceWatch:
         return facts if trio.current_time() - at < GUARD_REPORT_VALID_SECONDS else None
 
     def is_replicating(self, address: str) -> bool | None:
-        """Return whether one of a database server's replication channels is receiving and applying,
-        or None if no guard (automatic failover process) has reported on it.
+        """Return whether any replication channel on the database server at `address` is receiving
+        and applying events, or None if no failover guard has recently reported on that server.
 
-        A `Judgement` cannot answer this, because it names only the first obstacle to a promotion.
+        The server's promotion check (`Judgement`) cannot answer this, because it names only the
+        first problem found.
         """
         facts = self.facts(address)
         if facts is None:
@@ -162,10 +167,11 @@ class InstanceWatch:
     def judged(
         self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
     ) -> Judgement:
-        """Judge whether a server could be promoted, from the guards' latest report and a history
-        comparison.
+        """Decide whether a database server could be promoted to source, from the failover guards'
+        latest report on it and a comparison of its transactions with the relay's.
 
-        `decision` is the comparison to use; by default it is the leader's last comparison.
+        `decision` is the comparison to use, by default the leader's most recent one. Obstacles
+        listed in `waived` are ignored.
         """
         decision = decision or self._last_login_result_for(entry).found
         facts = self.facts(entry.address)
@@ -182,11 +188,12 @@ class InstanceWatch:
         )
 
     def _is_old_source_still_down(self, entry: Instance, found: Judgement | None) -> bool:
-        """Return whether a former source is still down, so that it can be reported without the
-        usual delay.
+        """Return whether the source that a failover replaced is still down. Such a server is
+        reported as a problem at once, without waiting for `DOWN_REPORT_DELAY_SECONDS`.
 
-        `found` is the result of the leader's last login since the failover. Guards' reports are
-        ignored just after a promotion, because they may date from before the server failed.
+        `found` is the result of the leader's last login to it since the failover. The failover
+        guards' reports are ignored just after a failover, because they may date from before the
+        crash.
         """
         if entry.role != ROLE_FORMER_SOURCE:
             return False
@@ -215,8 +222,9 @@ class InstanceWatch:
         )
 
     def _fill_in_server_identity(self, entry: Instance) -> Instance:
-        """Add the server's UUID to the record of a server whose data may differ from the source's,
-        taking the UUID from the server that was last seen at that address.
+        """If a database server may have lost rows, return its record with the UUID of the server
+        last seen at its address filled in. The commands that are suggested to the operator need
+        that UUID.
         """
         choice = self._relay.state.choice or SourceChoice()
         record = find_server_record(choice, entry.identity, entry.address)
@@ -256,12 +264,14 @@ class InstanceWatch:
                 yield _build_server_down_problem(
                     entry, seen.found or _lost_source_judgement(entry), guards_act=guards_act
                 )
-            # A refused login is not reported for a configured address that never accepted one,
-            # because that server may get the account later.
+            # Report a server that has been failing logins as down. The exception is a configured
+            # address that has only ever refused the login, because the replication account may not
+            # have been created there yet.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
                 yield _build_server_down_problem(entry, found, guards_act=guards_act)
-            # Report an unapproved address only if no guard reports on the server, because a guard
-            # that was given the address with --candidate watches it even without an approval.
+            # Warn that no administrator has approved this address for automatic failover, unless a
+            # failover guard reports on the server anyway, as it does for an address given with
+            # --candidate.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved_problem(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
@@ -270,8 +280,9 @@ class InstanceWatch:
                 yield from self._unfit_problems(entry, seen)
 
     def _unfit_problems(self, entry: Instance, seen: _LastLogin) -> Iterator[Problem]:
-        """Report a candidate that stays unfit for promotion, which nobody would notice while
-        another is fit.
+        """Yield a health problem for a replica that has been unfit for promotion to source for some
+        time. Without it, the operator would not notice as long as another replica keeps automatic
+        failover ready.
         """
         found, now = self.judged(entry, waived=_TEMPORARY_FLAWS), trio.current_time()
         is_unfit = entry.role == ROLE_REPLICA and found.verdict == "unfit"
@@ -319,8 +330,8 @@ class InstanceWatch:
         return [state.choice.address]
 
     async def run(self) -> None:
-        """Poll the servers, each in a separate task, while this node runs the receiver. Never
-        returns.
+        """Periodically log in to each known replica and former source, in separate tasks, while
+        this node replicates from the source. Never returns.
         """
         async with trio.open_nursery() as nursery:
             while True:
@@ -334,8 +345,9 @@ class InstanceWatch:
                         self._seen.clear()
                     continue
                 self._seen = {each.address: self._last_login_result_for(each) for each in entries}
-                # If the source refuses the login, do not try the replicas. They have replicated the
-                # changed password, and also the limit of failed logins that locks the account.
+                # If the source refuses the replication account, do not try that account on the
+                # replicas. A password change has replicated to them too, and repeated failed logins
+                # could lock the account.
                 is_denied = any(each.code in LOGIN_REFUSAL_CODES for each in status.problems)
                 if is_denied or get_unfinished_promotion(self._relay.state.choice):
                     continue
@@ -371,7 +383,8 @@ class InstanceWatch:
         try:
             if compares and login.config.mode != POSITION_MODE:
                 context = Context(is_failover=True, is_operator=True)
-                # Skip this comparison if the relay's own log cannot be read.
+                # If comparing the server's transactions with the relay's fails, for example because
+                # the relay's own log cannot be read, keep the previous result until the next poll.
                 with contextlib.suppress(KingbusError):
                     seen.note((await self._receiver.candidates.compare([login], context))[0])
             else:
@@ -458,10 +471,10 @@ def _build_server_down_problem(entry: Instance, found: Judgement, *, guards_act:
 
 
 def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
-    """Yield the problems of a server that guards do not repair, because an operator must decide.
+    """Yield the health problems of a database server that automatic failover will not repair: the
+    server was wiped or replaced, or it has transactions that no other server has.
 
-    `identity` identifies the server that now answers at the entry's address, and is empty if
-    unknown.
+    `identity` is the UUID of the server that now answers at the address, or empty if unknown.
     """
     address, word = entry.address, quote_shell_word(entry.address)
     seed, remove = f"kingbus instance seed {word} --as USER", f"kingbus instance remove {word}"

@@ -1,4 +1,6 @@
-"""The leader's routes for the record of the database servers."""
+"""The admin API routes, run on the leader, that list and edit the MySQL servers (source and
+replicas) which the cluster tracks for failover.
+"""
 
 import time
 from collections.abc import Callable
@@ -114,12 +116,14 @@ class Instances:
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
         if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
-            # Drop the flag that lets a guard make the source writable, because older nodes cannot
-            # store it. Until all nodes are upgraded, an operator must do that.
+            # Some node runs a kingbus version that cannot store `awaits_opening`, so drop that
+            # field. Until all nodes are upgraded, an operator instead of a failover guard must make
+            # a promoted source writable.
             changes.pop("awaits_opening", None)
             if request.inherits:
-                # Forbid the server's promotion instead of marking its data as suspect, because
-                # older nodes cannot store that mark.
+                # This server was cloned from a donor that may have lost rows, but some node runs a
+                # kingbus version that cannot record that. Forbid the server's promotion to source
+                # instead.
                 changes["may_promote"] = False
             if request.priority not in {None, PRIORITY_DEFAULT}:
                 raise ConflictError(
@@ -152,8 +156,9 @@ class Instances:
                 ROLE_SEEDING,
                 ROLE_REPLICA,
             ):
-                # Clear the record of a diverged history when seeding ends, because a cloned server
-                # keeps its UUID but no longer has the old history.
+                # The server has just been rebuilt from a copy of another server. Clear any record
+                # that its transactions conflict with the relay's, because it keeps its UUID but no
+                # longer has those transactions.
                 await self._records.settle(request.identity or each.identity)
         await self._records.amend(change)
         return ""
@@ -200,8 +205,9 @@ class Instances:
         return ""
 
     async def _store_first_source_choice(self, change: Callable[[SourceChoice], None]) -> None:
-        """Store the log's first `SourceChoice`, if approvals must be recorded before replication
-        has begun.
+        """Create the Raft log's first `SourceChoice` record, if addresses must be approved for
+        automatic failover before replication has ever started. Normally the first connection to the
+        source creates that record.
         """
         state = self._relay.state
         if state.choice is not None:
@@ -210,8 +216,8 @@ class Instances:
         first = copy_protobuf_message(implied) if implied.address else SourceChoice()
         change(first)
         if first.HasField("approved"):
-            # Ignore a concurrent change: if the receiver stored the record of the source first, the
-            # caller amends that record.
+            # Ignore the conflict if the replication task has just created the `SourceChoice`
+            # record. The caller then adds the approved addresses to that record.
             with suppress(ChoiceChangedError):
                 await self._records.choose(first)
 
@@ -240,8 +246,8 @@ class Instances:
         def change(choice: SourceChoice) -> None:
             promotion = get_unfinished_promotion(choice)
             if until and promotion is not None and promotion.by_guard:
-                # Refuse maintenance during an automatic promotion, because stopping the promotion
-                # halfway would leave no primary.
+                # Refuse to enter maintenance mode while an automatic failover is under way. Pausing
+                # the failover halfway would leave no writable database server.
                 raise open_promotion_error(promotion)
             choice.maintenance_until = until
 
@@ -261,8 +267,9 @@ class Instances:
         found = await self._failover.compare(
             stored if request.to else asked, self._stored.password(), request
         )
-        # Check the servers' current state only when all candidates are listed. A request with `to`
-        # comes from a promotion, which wants only the history comparison.
+        # When listing all failover candidates, also check each server's settings and rank the
+        # servers. A request for one server (`to`) is part of a promotion, which needs only the
+        # comparison of transactions.
         if not request.to:
             await self.watch.observe(each.address for each in found if each.is_promotable)
             entries = {each.address: each for each in self._records.instances()}
@@ -282,10 +289,10 @@ class Instances:
         return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
 
     def _judge_manual_promotion(self, entry: Instance | None, compared: Judgement) -> Judgement:
-        """Judge a server for a manual promotion.
+        """Decide whether an operator could promote this database server to source by hand.
 
-        An operator does not need the record's `may_promote` permission. A guard's report is not
-        needed either, because the command reads the server's state itself.
+        Unlike automatic failover, a manual promotion needs neither the server's `may_promote`
+        setting nor a failover guard's report, because the command checks the server itself.
         """
         if entry is None or entry.role == ROLE_SOURCE or not compared.is_promotable:
             return compared
@@ -310,8 +317,8 @@ class Instances:
                     f"{chosen} is the source", hint="kingbus source failover --to HOST:PORT"
                 )
             if request.mysql_addr in stored.addresses:
-                # The current source must stay first, because another address in first position
-                # would name that server as the source.
+                # Keep the current source first in the address list, because putting another address
+                # first would tell the relay to switch to that server.
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
                 await self._stored.propose(

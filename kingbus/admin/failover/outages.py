@@ -1,7 +1,9 @@
-"""Notices when the cluster has been out of service, as far as this node can tell.
+"""Tracks when the relay cluster was last out of service, meaning without a Raft leader for a long
+time.
 
-During such an outage an operator may switch semi-sync off at the source without the log learning
-of it. A guard that could not watch the source meanwhile must then not rely on the log.
+During an outage, an operator may have switched semi-sync off at the source, and the Raft log could
+not record that. A failover guard that did not watch the source itself during the outage must
+therefore not trust the log's record that all commits reached the relay.
 """
 
 import math
@@ -25,7 +27,8 @@ class OutageTracker:
 
     def __init__(self, has_leader: Callable[[], bool]) -> None:
         self._has_leader = has_leader
-        # A node cannot know what happened before it started, so a start counts as an outage.
+        # Treat the time before this process started as a cluster outage, because this node cannot
+        # know whether there was a Raft leader then.
         self._led_at = -math.inf
         self._ended_at = math.inf
 

@@ -1,9 +1,10 @@
-"""One member's check of whether the source answers, over a spare connection or with a new login.
+"""Checks from one node whether the MySQL source is alive, using an idle connection that is kept
+open or else a new login.
 
-A bare TCP connection would be cheaper, but the source counts it towards `max_connect_errors`, and
-even a frozen server accepts it. A healthy MySQL server also sends no greeting while a commit that
-waits for the relay holds the lock on its accounts. Only an existing session can distinguish that
-case from a frozen server.
+A bare TCP connection would be cheaper, but it counts towards `max_connect_errors`, and even a
+frozen server accepts it. A new login alone is not enough either: a healthy server sends no greeting
+while a commit that waits for semi-sync holds the lock on its accounts. Only an existing session
+distinguishes that case from a frozen server.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -27,8 +28,8 @@ SPARE_CONNECTION_WAIT_SECONDS: Final = 0.25
 also tries a new login.
 """
 FROZEN_MEMORY_SECONDS: Final = 60.0
-"""How long later checks of the source remember that an open connection to it had stopped
-answering.
+"""After a liveness check has found the source server frozen, a check that starts within this time
+also treats a login timeout as a freeze.
 """
 _UNKNOWN_ACCOUNT_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
 
@@ -44,20 +45,20 @@ Answer: TypeAlias = Literal[
     "locked-out",
     UnverifiedReason,
 ]
-"""The result of one member's probe of the source.
+"""The result of one node's check of whether the MySQL source is alive.
 
-`silent` means that the source accepts a connection but sends no greeting, perhaps because it waits
-for the relay. `frozen` is the same, except that an existing session has also stopped answering.
-`unknown` means that the member cannot try, or does not answer the leader. `locked-out` means that a
-semi-sync source was down, and the server now at its address refuses the login, as a wiped server
-would.
+`silent` means that the source accepts a TCP connection but sends no greeting, perhaps because a
+commit is waiting for semi-sync. `frozen` is the same, except that an existing session has also
+stopped answering. `unknown` means that the node could not run the check or did not report back.
+`locked-out` means that a semi-sync source was down, and the server now at its address refuses the
+login, as a wiped server would.
 """
 
 
 class Probe:
-    """One attempt to reach the source.
+    """One attempt by this node to find out whether the MySQL source is alive and writable.
 
-    Concurrent callers share it, so a source whose logins hang gets only one at a time.
+    Concurrent callers share one attempt, so that hanging logins do not pile up on the source.
     """
 
     def __init__(
@@ -105,8 +106,9 @@ class Probe:
             self.ended.set()
 
     def finding(self) -> Answer:
-        """Return the result of this check of the source, or a more cautious result if the server
-        has restarted or been replaced.
+        """Return the result of this liveness check of the source. If the server has restarted or
+        been replaced, return a result that says so instead, because the server may have lost
+        transactions.
         """
         if self._process is not None:
             doubt = self._restarts.doubt(self._process)
@@ -162,8 +164,8 @@ class Probe:
             return "unknown"
 
     def _classify_own_timeout(self, *, has_silent_dump: bool) -> Answer:
-        # Rule out waiting semi-sync commits while the source is still being promoted, because it
-        # accepts no writes before the promotion ends.
+        # A hanging login can mean that commits are waiting for semi-sync, but not while the source
+        # is still being promoted, because it accepts no writes until then.
         promotion = self._receiver.records.choice(self.login.config).promotion
         spare = self._receiver.spare
         has_failed = spare.were_closed_by_source or (
@@ -180,11 +182,14 @@ class Probe:
 def classify_login_timeout(
     progress: LoginProgress, *, may_wait: bool, has_failed_spare: bool, has_silent_dump: bool
 ) -> Answer:
-    """Classify a login that timed out. `may_wait` says that the source's commits may wait for the
-    relay.
+    """Decide whether the MySQL source is busy, frozen, silent or unreachable after a test login to
+    it has timed out.
+
+    `may_wait` means that semi-sync is on, so commits that wait for the relay's acknowledgement
+    could be blocking the login.
     """
-    # Trust a greeting only if the spare connection has not failed, because a proxy sends a greeting
-    # even for a dead server.
+    # A MySQL greeting shows that the source is alive only if our existing connection to it has not
+    # failed, because a proxy sends a greeting even when the server behind it is dead.
     if progress.is_greeted and not has_failed_spare:
         return "busy"
     if not (progress.is_connected and may_wait):

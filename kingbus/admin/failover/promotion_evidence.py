@@ -1,7 +1,9 @@
-"""Keeps in memory what the leader has observed of the latest promotions, for the journal.
+"""Keeps in the leader's memory the timings and reasons of recent promotions of a replica to source,
+for the cluster's event journal (`kingbus events`).
 
-The promotion routes only leave notes here, so they never wait for the journal. A new leader begins
-without notes, and relies on the promotion's record and on the journal entries written so far.
+The promotion routes only update this memory, so they never wait for the journal to be written. A
+new leader starts with none of it, and relies on the promotion's stored record and the journal
+entries written so far.
 """
 
 import time
@@ -22,10 +24,13 @@ from kingbus.state.instances import ROLE_SOURCE
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE
 
 REMEMBERED_PROMOTIONS_MAX: Final = 8
-"""How many promotions, guards' explanations and rewinds are remembered."""
+"""How many recent items the leader keeps in memory for the event journal, of each kind: promotions,
+explanations of a failover candidate's choice, and reports of undone transactions.
+"""
 GUARD_EXPLANATION_VALID_SECONDS: Final = 5.0
-"""For how long a guard's (automatic failover process's) explanation of its candidate applies. The
-guard repeats it while it promotes, so an older one belongs to another attempt.
+"""A failover guard's explanation of why it chose a replica is attached to a promotion only if it
+arrived at most this long before the promotion began. Guards repeat the explanation while promoting,
+so an older explanation belongs to an earlier attempt.
 """
 REWIND_REPORT_KEEP_SECONDS: Final = 600.0
 _SOURCE_UNREACHABLE_TEXT: Final = "a majority of the members cannot reach it"
@@ -33,14 +38,18 @@ _SOURCE_UNREACHABLE_TEXT: Final = "a majority of the members cannot reach it"
 
 @dataclass(slots=True, kw_only=True)
 class ObservedPromotion:
-    """What this leader knows about one promotion. Times are Unix times, and 0 if unknown."""
+    """The timings and reasons that the current Raft leader has observed for one promotion of a
+    replica to source. Times are Unix times, and 0 if unknown.
+    """
 
     record: Promotion
     noticed_at: float
     is_witnessed: bool = False
     """Whether this leader itself recorded the start of the promotion."""
     loss: str = ""
-    """Why the old source counts as lost; empty in a switchover."""
+    """Why the old source server was considered dead, or empty for a planned switchover from a
+    working source.
+    """
     alive_at: float = 0.0
     """The Unix time of the last known sign of life of the old source while it was writable, or 0 if
     unknown.
@@ -55,7 +64,9 @@ class ObservedPromotion:
 
 
 class PromotionEvidence:
-    """Collects the leader's observations of one channel's promotions. No method blocks."""
+    """Collects in memory when and why replicas were promoted to source on one replication channel,
+    for the event journal. No method blocks.
+    """
 
     def __init__(self, *, relay: ChannelLog, receiver: Receiver, watch: InstanceWatch) -> None:
         self._relay = relay
@@ -66,19 +77,22 @@ class PromotionEvidence:
             maxlen=REMEMBERED_PROMOTIONS_MAX
         )
         self._heard = "", 0.0
-        """The source's address, and when the receiver is last known to have heard that source."""
+        """The source server's address, and the Unix time at which the relay is last known to have
+        received an event or heartbeat from it.
+        """
         self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
 
     def note_rewind(self, report: schema.Rewound) -> None:
-        """Keep the report that transactions were undone on a former source, until the cluster's
-        journal has had time to record it.
+        """Remember a report from `kingbus source rejoin --rewind`, which undid transactions on a
+        former source, so that the event journal can record it.
         """
         self._rewinds.append((time.time(), report))
 
     @property
     def rewinds(self) -> list[schema.Rewound]:
-        """The recent reports that transactions were undone on a server. Older reports are left out,
-        because they would be recorded again once their entries have left the journal.
+        """The recent reports of transactions that were undone on a former source, for the event
+        journal. Old reports are omitted, or else the journal would record them a second time after
+        its first entry has expired.
         """
         return [
             report for at, report in self._rewinds if time.time() - at < REWIND_REPORT_KEEP_SECONDS
@@ -97,8 +111,9 @@ class PromotionEvidence:
     def note_promotion_begun(
         self, record: Promotion, reach: SourceReachability | None, *, is_lost: bool
     ) -> None:
-        """Note why a promotion has begun. `is_lost` means that the requester cannot reach the
-        source.
+        """Remember that a replica's promotion has begun, why the old source was considered dead,
+        and why the replica was chosen. `is_lost` means that the requesting client cannot reach the
+        old source.
         """
         self._note_sign_of_life()
         found = self._evidence_for(record)
@@ -117,16 +132,17 @@ class PromotionEvidence:
             found.leaders_reasons = explain_candidate_choice(record.candidate, judgements, {})
 
     def record_progress(self, record: Promotion, request: schema.AdvancePromotion) -> None:
-        """Note the time at which the old source was fenced, or at which the promotion ended.
+        """Remember when a promotion made the old source read-only, or when the promotion ended, so
+        that the event journal can report how long writes paused.
 
-        A fence is recorded just before the server is actually made read-only.
+        The first time is taken just before the server is actually made read-only.
         """
         self._evidence_for(record)
         for found in self._promotions:
             if found.record.id != request.id:
                 continue
-            # Take the state from the request, because calling off a promotion may have replaced the
-            # stored record with that of an earlier promotion.
+            # Take the promotion's new state from the request, not from `record`. After a
+            # cancellation, `record` may already describe an earlier, unfinished promotion.
             found.record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
                 found.fenced_at = found.fenced_at or time.time()

@@ -1,6 +1,7 @@
-"""Pure functions that decide whether a promotion may begin or advance, and edit its record.
+"""Pure functions that check and record the steps of promoting a replica to source.
 
-Each function changes a copy of the `SourceChoice`, which the leader then proposes.
+Each function edits a copy of the `SourceChoice` (the cluster's record of the current source), which
+the leader then writes to the Raft log.
 """
 
 from typing import Final
@@ -65,8 +66,9 @@ def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromoti
     """
     present = get_unfinished_promotion(choice)
     if present is not None and present.state == PROMOTION_SWITCHED:
-        # Check the source if another candidate is requested, because a candidate that died after
-        # the relay switched to it must not block the next promotion forever.
+        # The relay has already switched to a replica whose promotion is unfinished. If a different
+        # replica is now requested, check whether the first one has died, so that its promotion
+        # cannot block failover forever.
         return present.candidate != request.candidate
     return request.by_guard
 
@@ -79,10 +81,11 @@ def begin(
     is_lost: bool,
     now: float,
 ) -> None:
-    """Record a new promotion in `choice`, or continue the open one. Raises ConflictError.
+    """Record in `choice` that a replica's promotion to source has begun, or resume the unfinished
+    promotion of the same replica. Raises ConflictError if the promotion is not allowed.
 
-    `is_lost` says that the members do not reach the source, or that the source is the candidate of
-    an earlier promotion and nobody has managed to make it writable.
+    `is_lost` means that the nodes cannot reach the source, or that the source's own promotion
+    failed to make it writable.
     """
     if request.by_guard and in_maintenance(choice, now):
         raise ConflictError(MAINTENANCE_ON_TEXT)
@@ -148,24 +151,25 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
         record.time = int(now)
     record.state = request.state
     if request.state == PROMOTION_DONE:
-        # Record that the candidate is no longer a replica, because it has been made writable, even
-        # if it dies immediately afterwards.
+        # The promoted server is writable now. Clear its replica flag here, because the server might
+        # die before the relay can observe the change.
         choice.is_replica = False
     if request.state == PROMOTION_CALLED_OFF and record.HasField("unfinished"):
-        # Restore the earlier, unfinished promotion, because its candidate still has to be made
-        # writable.
+        # The cancelled promotion had replaced an earlier, unfinished promotion. Reinstate the
+        # earlier one, because its server is the source again and still has to be made writable.
         record.CopyFrom(copy_protobuf_message(record.unfinished))
     if request.state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}:
         return
     fenced = request.fenced
-    # Keep the first record of each server, because a repeated command finds the server already
-    # read-only.
+    # Save a server's original read-only settings only the first time. A repeated promotion command
+    # would find the server already read-only and overwrite them with the wrong values.
     if fenced is not None and all(each.address != fenced.address for each in record.fenced):
         if len(record.fenced) >= FENCED_SERVERS_MAX:
             raise ConflictError(f"a promotion makes at most {FENCED_SERVERS_MAX} servers read-only")
         record.fenced.append(FencedServer(**fenced.model_dump()))
-        # Scheduled events never ran on a candidate that was not made writable, so its schedule is
-        # ignored.
+        # Save the old source's scheduled events (CREATE EVENT), so that they can be enabled on the
+        # new source. Skip an old source whose own promotion never finished, because no events ever
+        # ran there.
         if request.schedule is not None and not record.HasField("unfinished"):
             record.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
@@ -186,9 +190,11 @@ def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPr
 
 
 def _last_known_event_schedule(choice: SourceChoice) -> Schedule | None:
-    """Return the source's last known scheduled events, or None.
+    """Return the scheduled events (CREATE EVENT) that were last known to be enabled on the source,
+    or None.
 
-    If the source died before a guard queried it, use the events that its own promotion enabled.
+    If the source died before a failover guard could query them, use the events that were enabled
+    when that server was promoted.
     """
     if choice.HasField("schedule"):
         return choice.schedule

@@ -1,7 +1,8 @@
-"""The leader's side of a promotion: its record in the log, and which server is the primary.
+"""The leader's routes that record the steps of promoting a replica to source, and that tell load
+balancers which server accepts writes.
 
-Nodes never write to a database server. A command or a guard does that, and first has the leader
-record each step.
+Nodes never change a database server. A command-line client or a failover guard does that, after it
+has asked the leader to record each step in the Raft log.
 """
 
 import time
@@ -35,8 +36,9 @@ round of checks of a frozen source.
 ABANDON_PROMOTION_DELAY_SECONDS: Final = 10
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
 WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
-"""The reason that nodes exchange when it is unknown whether the source accepts writes. It is not
-empty, so that nodes of kingbus 0.3.0 still answer 503.
+"""The reason that the leader gives other nodes when it does not know whether the source accepts
+writes. It must not be empty, because nodes of kingbus 0.3.0 would take that as "writable" and
+answer a load balancer's check with 200.
 """
 
 
@@ -52,7 +54,9 @@ def check_promotions_supported(records: SourceRecords) -> None:
 
 
 class Promotions:
-    """Records the promotions of one channel, and says which server is its primary."""
+    """The leader's operations that record the promotion of a replica to source on one replication
+    channel, and that report which server currently accepts writes.
+    """
 
     TAG = "source"
 
@@ -71,8 +75,8 @@ class Promotions:
         self._receiver = receiver
         self._reach = reach
         self._doubted = (0, 0.0)
-        """The id of the promotion that a client wants to abandon, and the time of the first such
-        request.
+        """The id of an unfinished promotion that a client wants to replace, and the monotonic time
+        of its first request. `ABANDON_PROMOTION_DELAY_SECONDS` is counted from that time.
         """
 
     @LeaderRoute(
@@ -102,11 +106,12 @@ class Promotions:
         return views.promotion(stored.promotion).model_dump()
 
     def _may_abandon_promotion(self, present: Promotion, request: schema.BeginPromotion) -> bool:
-        """Return whether the request may replace a promotion that switched the source but did not
-        finish.
+        """Return whether a new promotion may replace an earlier one in which the relay switched to
+        a replica that was never made writable.
 
-        A sender that cannot reach the candidate must first give others time to make the candidate
-        writable.
+        If the client merely cannot reach that replica, it must first wait
+        `ABANDON_PROMOTION_DELAY_SECONDS`, so that another client has time to finish the earlier
+        promotion.
         """
         if present.state != PROMOTION_SWITCHED or request.abandons != present.id:
             return False

@@ -53,9 +53,9 @@ _PROBE_PAUSE_SECONDS_BY_RESULT: Final[Mapping[Answer | None, float]] = {
     "silent": 10.0,
     "frozen": 10.0,
 }
-"""The pause between background logins to the source, depending on the last probe's answer.
-
-The pauses are long because each login that hangs uses up one of the source's connections.
+"""The seconds to wait before the next test login to the source, by the result of the previous one.
+The pauses are long, because each hanging login occupies one of the source's connections, and
+repeated refused logins may lock the account.
 """
 
 LOST_COMMITS_REASON: Final = "does not have all transactions that the relay has received"
@@ -125,8 +125,9 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Sour
     is_read_only = "read-only" in answers.values()
     gone = [name for name, answer in answers.items() if answer in _SOURCE_LOST_PROBE_RESULTS]
     silent = [name for name, answer in answers.items() if answer == "silent"]
-    # Trust the leader's own result about a restarted source first, because a lagging node may not
-    # know yet that the restart has been verified.
+    # Decide whether the source has restarted and is not yet verified to have all transactions.
+    # Prefer the leader's own check, because a lagging node may still report a restart that has
+    # since been verified.
     is_unverified = answers.get(leader) in {"restarted", "stranger", "lacking"} or (
         "writable" not in answers.values()
         and not _UNVERIFIED_PROBE_RESULTS.isdisjoint(answers.values())
@@ -139,8 +140,8 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Sour
         return reached if is_reached else UNKNOWN_REACHABILITY
     is_complete = len(answers) >= voters
     if is_complete and not alive and "frozen" in answers.values():
-        # Count a source that sends no greeting as gone for all nodes, if one node has seen its open
-        # connection to the source freeze.
+        # If one node found the source frozen and no node reached it, also count the nodes that got
+        # no MySQL greeting as votes that the source is dead.
         gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
         return SourceReachability(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
@@ -150,10 +151,11 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Sour
 
 
 class SourceReach:
-    """Finds out which members can reach the source of one channel.
+    """Determines whether one channel's MySQL source is alive, by having the cluster's nodes try to
+    log in to it.
 
-    `ask_member` has another member run a probe. It takes the member's id, the source's address and
-    a timeout in seconds.
+    `ask_member` makes another node try. It takes the node's id, the source's address and a timeout
+    in seconds.
     """
 
     def __init__(
@@ -174,14 +176,14 @@ class SourceReach:
         self._wanted = trio.Event()
         self._found = Broadcast()
         self._last: tuple[str, float, SourceReachability] | None = None
-        """The cached answer to whether the source is reachable: the source's address, the time at
-        which the answer expires, and the answer.
+        """The cached result of the last round of test logins to the source, as (source address,
+        expiry time, reachability).
         """
         self._probe: Probe | None = None
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
-        """The Raft term, and the time since which this leader has had no dump from the source in
-        that term.
+        """The current Raft term, and the time since which this leader has had no replication
+        connection to the source during that term.
         """
 
     async def now(self, *, seconds: float) -> SourceReachability:
@@ -223,8 +225,8 @@ class SourceReach:
         if link.is_running or term != self._without_dump[0]:
             self._without_dump = term, now
         if not (link.is_running or link.unanswered) and self._has_lost_commits():
-            # No member would replicate from a source that has lost commits, and an election would
-            # delay the failover.
+            # The source has lost transactions, so no other node would replicate from it either.
+            # Keep this leader, because a Raft election would only delay the failover.
             return False
         is_late = self.has_semi_sync and now > self._without_dump[1] + DUMP_START_SECONDS_MAX
         return bool(term) and (
@@ -232,8 +234,9 @@ class SourceReach:
         )
 
     async def access(self, seconds: float) -> Access:
-        """Measure how far this member gets with the source within `seconds`: greeting, login or
-        session.
+        """Measure how well this node can reach the MySQL source within `seconds`, so that the
+        best-connected node can lead. The levels are no contact, a server greeting, a successful
+        login, and an already open session.
         """
         if self._has_live_binlog_dump():
             return Access.SESSION
@@ -253,16 +256,17 @@ class SourceReach:
             if probe.answer
             else probe.progress.is_greeted
         )
-        # Do not count the leader's login if its spare connection to the source has stopped
-        # answering, for example because a firewall has dropped the connection's state.
+        # The leader's idle connection to the source has stopped answering, for example because a
+        # firewall dropped its state. Rate the leader below a successful login, so that a node with
+        # a working connection is preferred.
         if leads and probe.is_spare_silent:
             return Access.GREETING if is_greeted else Access.NONE
         if probe.answer in _LOGGED_IN_PROBE_RESULTS:
             return Access.LOGIN
         if leads and not link.failures and probe.progress.is_connected and probe.answer != "none":
-            # The leader needs no new login if it has used its spare connection for a dump. That
-            # dump is either about to begin, or is waiting while the source writes a large
-            # transaction.
+            # The leader cannot query its idle connection once replication has taken that connection
+            # over. Count the leader as logged in if replication is about to begin, or is only
+            # waiting while the source writes a large transaction.
             is_waiting = link.is_running and is_greeted
             if is_waiting or link.silent_seconds < LEADER_CHECK_SECONDS:
                 return Access.LOGIN
@@ -277,8 +281,9 @@ class SourceReach:
             and self._probe.answer == "refuses"
             and not self._has_live_binlog_dump()
         ):
-            # Do not ask the other node after a refused login, because that node would try the
-            # refused login again every time.
+            # The source has refused this node's login, so do not ask a node of an older kingbus
+            # version to try. That node would repeat the refused login at every request, which could
+            # lock the account.
             return Access.NONE
         answer = await self._ask_member(member_id, self._source_address(), seconds)
         return Access.LOGIN if answer in _LOGGED_IN_PROBE_RESULTS else Access.NONE
@@ -371,16 +376,16 @@ class SourceReach:
                 nursery.start_soon(ask, member.id, member.name)
         found = reach_of(answers, leader=leader, voters=len(voters))
         if found.state == "reached" and "writable" not in answers.values():
-            # A source that is busy or refuses the login has not reported read_only, so use the last
-            # known value.
+            # No node saw the source as writable, and a busy or refusing source does not report
+            # read_only. Fall back to the value that the replication connection last saw.
             was_read_only = self._receiver.link().read_only
             found = replace(found, is_read_only=found.is_read_only or was_read_only)
         doubts = _UNVERIFIED_PROBE_RESULTS.intersection(answers.values())
         is_idle = not self.is_replication_enabled or self._receiver.link().has_error
         if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
-            # Treat the restarted source as verified after the check of its GTIDs, because no
-            # receiver will compare the histories, and without semi-sync applications do not depend
-            # on the relay.
+            # The source has restarted and its GTIDs look complete. Report it as verified, because
+            # replication is not running and so will not compare the transactions, and because
+            # without semi-sync applications need not wait for the relay.
             found = replace(found, is_unverified=False)
         if answers.get(leader) in _REFUSED_PROBE_RESULTS or _REFUSED_PROBE_RESULTS.issuperset(
             answers.values()
@@ -392,8 +397,8 @@ class SourceReach:
         ) in _SOURCE_LOST_PROBE_RESULTS else 1.0
 
     async def probe(self, address: str) -> Answer:
-        """Probe the source from this member. Answer `unknown` if this member knows another source
-        address.
+        """Check from this node whether the MySQL source at `address` is alive. Return `unknown` if
+        this node's configuration names a different source.
         """
         probe = self._begin_probe() if address == self._source_address() else None
         if probe is None:
@@ -416,8 +421,11 @@ class SourceReach:
         return probe
 
     def _recent_probe(self, seconds: float) -> Probe | None:
-        """Return a finished check of the source to reuse, if another login would burden the source
-        or take more than `seconds`. Otherwise return None.
+        """Return this node's previous liveness check of the source if its result should be reused,
+        and otherwise None.
+
+        A result is reused while new logins would hang or be refused, or if a login takes longer
+        than the caller's limit of `seconds`.
         """
         probe = self._last_probe()
         if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
@@ -454,7 +462,8 @@ class SourceReach:
 
 
 class SourceProbeRpc:
-    """Both sides of the call in which the leader has another member probe the source.
+    """Sends and handles the node-to-node call in which the leader asks another node whether that
+    node can reach the MySQL source.
 
     `of` returns the `SourceReach` for a channel's name.
     """

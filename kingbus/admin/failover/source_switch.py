@@ -1,12 +1,12 @@
-"""Fails over to another source at an operator's request.
+"""Switches the relay to another source server at an operator's request.
 
-This module owns the order of the steps, which makes the failover safe: drain the old source, pause
-the receiver so that nothing more arrives, let the new source catch up, and store the choice of the
-new source. `source.choice.decision` decides whether each step is complete.
+The order of the steps makes the failover safe: read the old source's remaining transactions, pause
+replication, let the new source catch up with the relay, and then record the new source.
+`source.choice.decision` decides whether each step is complete.
 
-The choice is a single log entry, while the pause exists only in this process. So if this leader
-dies, the next leader replicates from the old source if that entry is not committed, and from the
-new source if it is.
+The new source is recorded in a single Raft log entry, and the pause exists only in this process. If
+this leader dies, the next leader therefore replicates from the new source if that entry was
+committed, and otherwise from the old source.
 """
 
 import contextlib
@@ -59,10 +59,11 @@ _log = get_logger("admin")
 CANDIDATE_CHECK_SECONDS_MAX: Final = 5.0
 OLD_SOURCE_DRAIN_SECONDS_MAX: Final = 3.0
 NEW_SOURCE_CATCH_UP_SECONDS_MAX: Final = 5.0
-"""How long the receiver stays paused while the new source catches up with the relay.
+"""During a failover, how long replication stays paused while the new source catches up with the
+relay.
 
-The timeouts of all steps together must be shorter than the time for which another member waits for
-the leader's reply.
+The timeouts of all failover steps together must stay below the timeout of a request that another
+node forwards to the leader.
 """
 RECEIVER_STOP_SECONDS_MAX: Final = 2.0
 """How long to wait for the receiver to close its connection to the old source."""
@@ -88,9 +89,10 @@ _TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPAR
 
 
 class SourceFailover:
-    """Switches one channel to another source.
+    """Makes one replication channel replicate from a different source server, after checking that
+    no transactions would be lost.
 
-    `propose` replicates a command and returns once this node has applied the command.
+    `propose` writes a command to the Raft log and returns once this node has applied it.
     """
 
     def __init__(
@@ -168,8 +170,9 @@ class SourceFailover:
                 raise ConflictError("the source's settings were changed meanwhile")
             await self._receiver.records.settle(info.server_uuid)
             _check_no_promotion_conflict(examined.known.choice, address, request)
-            # Store the new source with a compare-and-set, which fails if the promotion has been
-            # called off since the check.
+            # Record the new source with a compare-and-set on the `SourceChoice` record. The write
+            # fails if that record has changed since the check above, for example because an
+            # operator cancelled the promotion.
             try:
                 await self._receiver.records.choose(_build_source_choice(examined, request))
             except ChoiceChangedError as error:
@@ -206,11 +209,10 @@ class SourceFailover:
         info = examined.report.info
         return info is None or examined.known.choice.server_uuid in {"", info.server_uuid.lower()}
 
-    # -- the old source -----------------------------------------------------------------------
-
     async def _add_other_servers(self, login: Login, context: Context) -> Context:
-        """Add to `context` the transactions that the old source and the other stored candidates
-        have.
+        """Before a failover, query the GTID sets of the old source and of the other configured
+        servers, and return `context` with them. They show whether the failover would leave
+        transactions behind.
         """
         chosen = self._receiver.records.choice(login.config).address
         others: list[SourceInfo] = []
@@ -228,16 +230,17 @@ class SourceFailover:
         return replace(context, former=former, others=tuple(others))
 
     async def _query_old_source(self, login: Login) -> OldSourceReport:
-        """Ask the old source which transactions it has.
+        """Before a failover, query the old source's executed GTIDs.
 
-        If the old source cannot be queried, the receiver's dump shows whether the source is still
-        alive.
+        If the query fails, the report instead says whether the old source may still be alive,
+        judging by the relay's existing replication connection to it.
         """
         receiver, link = self._receiver, self._receiver.link()
         seconds = SOURCE_LOST_AFTER_SECONDS
         if not (link.is_running or link.failures):
-            # Wait longer for the login if the receiver has not tried this source, because then only
-            # this login can show whether the source is alive.
+            # Allow more time for the login to the old source if the relay has not tried to
+            # replicate from it. This login is then the only evidence of whether the old source is
+            # alive.
             seconds = login_timeout_seconds(login.config, CANDIDATE_CHECK_SECONDS_MAX) / 2
         refusal = ""
         async with trio.open_nursery() as nursery:
@@ -246,8 +249,9 @@ class SourceFailover:
             try:
                 info = await receiver.inquiry.info(login)
             except KingbusError as error:
-                # Do not take a refused login as a sign of life if the source was already recorded
-                # as lost, because that server has been wiped or replaced.
+                # A refused login normally shows that the old source is alive. It does not if the
+                # current promotion has already declared that source dead, because a wiped or
+                # different server must then be answering.
                 record = receiver.records.choice(login.config).promotion
                 is_lost = record.state == PROMOTION_BEGUN and record.is_cut_off
                 is_alive = isinstance(error, SourceBusyError) or not (
@@ -269,9 +273,11 @@ class SourceFailover:
         return OldSourceReport(address=login.address, doubt=refusal)
 
     async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
-        """Cancel `scope` once the source's dump has been silent for `SOURCE_LOST_AFTER_SECONDS`.
+        """Cancel the query of the old source (`scope`) once its replication stream has sent nothing
+        for `SOURCE_LOST_AFTER_SECONDS`.
 
-        Silence from before the request counts too, so a frozen source is waited for only once.
+        Silence from before the failover request counts too, so the failover does not wait a second
+        time for a frozen source.
         """
         await trio.sleep(SILENT_SOURCE_LOGIN_SECONDS)
         while self._receiver.link().silent_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
@@ -337,8 +343,6 @@ class SourceFailover:
             else []
         )
 
-    # -- the new source -----------------------------------------------------------------------
-
     async def _examine_candidate(self, login: Login, context: Context) -> ExaminationResult:
         try:
             with trio.fail_after(CANDIDATE_CHECK_SECONDS_MAX):
@@ -390,11 +394,13 @@ class SourceFailover:
                 and info is not None
                 and not find_possibly_errant_gtids(examined.known, info)
             ):
-                # Accept a server that is only slow to search its binary log, because the receiver
-                # compares the histories again before it replicates.
+                # Accept the new source although comparing its binary log with the relay's has not
+                # finished. This is safe, because the comparison is repeated before replication
+                # starts.
                 return examined
-            # Only a server that replicates directly from the old source can still receive the
-            # remaining transactions.
+            # Stop waiting at the deadline, or at once if the new source lacks transactions of the
+            # old source and replicates through the relay. The relay is paused, so it cannot deliver
+            # them.
             is_late = trio.current_time() >= give_up_at or (
                 decision.code == Code.UNDRAINED and examined.report.is_attached
             )
@@ -461,8 +467,8 @@ def _raise_unless_tolerated(decision: Decision, codes: Iterable[Code]) -> None:
 
 
 def _build_source_choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
-    """Build the record that chooses the server which an operator named, even if it is a former
-    source.
+    """Build the `SourceChoice` record that makes the examined server the new source. Because an
+    operator named the server, it is chosen even if it was the source before an earlier failover.
     """
     named = Decision(action="change", code=Code.FAILOVER)
     choice = derive_source_choice(examined.known, examined.report, named)

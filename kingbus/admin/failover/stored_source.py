@@ -1,4 +1,6 @@
-"""The stored configuration of a channel's source, and its password."""
+"""Reads and updates the connection settings and the encrypted password of a channel's source
+server, which are kept in the Raft log.
+"""
 
 from typing import Final
 
@@ -29,7 +31,9 @@ CHANGE_PASSWORD_PATH: Final = "/binlog/syncer/password"
 
 
 class StoredSource:
-    """Reads and changes the stored source of one channel."""
+    """Gives access to the source server's connection settings and password that the Raft log holds
+    for one replication channel.
+    """
 
     TAG = "source"
 
@@ -117,8 +121,8 @@ class StoredSource:
 
     async def verify_and_store_password(self, password: str) -> None:
         config = self.config()
-        # Retry an unchanged password that was refused, because it may have been set again on the
-        # source.
+        # Skip the test login if the password is unchanged, unless the source currently refuses that
+        # password. In that case the operator may have just restored it on the source.
         codes = {each.code for each in self._receiver.status().problems}
         if self.password() == password and "source-password" not in codes:
             return

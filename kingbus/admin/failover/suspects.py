@@ -104,8 +104,8 @@ class SuspectServerOperations:
     async def _record_observation(self, sighting: ServerObservation) -> None:
         entries = self._records.instances()
         if any(each.address == sighting.address and each.role == ROLE_SEEDING for each in entries):
-            # Record nothing about a server that is being seeded, because the copy will replace its
-            # rows.
+            # Do not record crashes or unsafe settings of a server that is being rebuilt from a copy
+            # of another server, because the copy will replace all its rows.
             return
         if self._records.can_record_row_loss:
             await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
@@ -167,8 +167,8 @@ class SuspectServerOperations:
                 )
             if self._relay.state.choice is not None and choice.address:
                 await self._records.amend(partial(suspects.clear, identity=identity))
-            # Before a source is chosen, the only record to clear is that of a replica which
-            # receives only some tables.
+            # No source has been recorded yet, so no server can be marked as having lost rows. Only
+            # the mark of a replica that receives just some tables can exist.
             else:
                 config = self._relay.state.source_config or SourceConfig()
                 await filtered_replicas.forget_filtered_replica(self._records, config, identity)

@@ -103,8 +103,8 @@ class ArchiveOperations:
         changes_nothing=True,
     )
     async def verify_archive(self) -> replies.ArchiveToVerifyData:
-        """List the archived files, and the faults that show without reading them. Raises
-        UnavailableError.
+        """List the archived binlog files, with the faults that can be found without reading the
+        files' contents. Raises UnavailableError if the archive cannot be reached.
         """
         from kingbus.archive.verify import accepted_gaps
 

@@ -72,7 +72,10 @@ class BackupOperations:
     async def _with_warning(
         self, request: schema.NoteBackup, result: str
     ) -> AsyncIterator[Sequence[replies.BackupData]]:
-        """Yield all backups, with the leader's warning attached to the newly registered backup."""
+        """Build the reply to a backup's registration: all registered backups, in batches. If the
+        leader could not copy the backup list to the archive, its warning (`result`) is attached to
+        the new backup.
+        """
         update = {"warning": result or None}
         async for some in self.list_backups():
             yield [

@@ -26,8 +26,8 @@ PURGE_PATH: Final = "/binlog/purge"
 
 
 class PurgeOperations:
-    """The admin operations that purge binlog files. The leader's `purger` decides for all
-    members.
+    """The admin operations that purge old binlog files. The leader's `purger` decides which files
+    to remove, and all nodes then remove the same files.
     """
 
     TAG = "binlog"

@@ -337,8 +337,8 @@ class AccessMiddleware:
         if self._audit and self._audit.is_routine_guard_request(
             who=caller.name, action=action, details=details
         ):
-            # Keep a guard's routine request out of the replicated audit log. The line is still
-            # written to the node's own log.
+            # A failover guard checks the database servers constantly, which would flood the
+            # replicated audit log. Write such routine requests only to this node's own log.
             note = partial(note, replicate=False)
         for message in await _perform_with_audit(rule, perform, note):
             await send(message)
@@ -390,8 +390,9 @@ async def _perform_with_audit(
     afterwards.
     """
     if rule.dials is not None:
-        # Audit the request before it runs, because a server that has received the password can
-        # still make the request fail or hang.
+        # This request makes a node send the replication password to a database server. Write the
+        # audit line before it runs, because a malicious server could take the password and then
+        # make the request fail or hang.
         note = partial(note, is_limited=False)
         await (
             note(refusal=CONNECTING_CHANGE_STARTED, replicate=False)

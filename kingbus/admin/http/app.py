@@ -1,7 +1,7 @@
-"""The HTTP form of the operations: routes, bodies, replies. Nothing is decided here.
+"""Builds the ASGI application that serves the admin operations over HTTP.
 
-Every reply has the pinned format: `{"message": "success", "data": ...}`, or a status of 400 and
-above with `{"message": <one sentence>}`, those of the framework included.
+A successful reply has the form `{"message": "success", "data": ...}`. Every error, including those
+of the web framework, has an HTTP status of 400 or above and the form `{"message": <one sentence>}`.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

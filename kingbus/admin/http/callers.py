@@ -92,7 +92,9 @@ class CallerAuthenticator:
         try:
             await self._logins.catch_up()
         except KingbusError as error:
-            # If the cluster has lost its majority, accounts that could read before may still read.
+            # If there is no Raft leader to confirm that this node's accounts are current, still
+            # allow read-only requests with the accounts known locally. Refuse changes, and refuse
+            # everything if this node is known to lag.
             if rule is None or rule.changes or isinstance(error, LaggingError):
                 raise
         return await self.identify_from_local_accounts(authorization, host=host, client=client)

@@ -158,8 +158,6 @@ class HttpConnection:
         await self._stream.send_all(data[:SOCKET_IO_CHUNK_BYTES])
         return min(len(data), SOCKET_IO_CHUNK_BYTES)
 
-    # The following methods serve a single request.
-
     async def _serve_request(self, request: h11.Request) -> None:
         self._is_head = request.method == b"HEAD"
         if request.http_version not in {b"1.0", b"1.1"}:

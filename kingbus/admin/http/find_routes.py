@@ -142,12 +142,12 @@ class _SearchReply(StreamedReply):
         return "this node may be behind: no leader confirms that it has received everything"
 
     async def _open_log_for_search(self) -> tuple[ReadableBinlog, str]:
-        """Return the log to search, which is the archive followed by the channel's log, and a
-        warning.
+        """Open the binary log for a search, as the archived files followed by this node's own
+        files. Return the log and a warning, which is empty if all files can be searched.
 
-        If the archive is unavailable, only the log is returned, and the warning says why. A wrong
-        archive key is a permanent error, so it is raised if the archive may hold part of the
-        answer.
+        If the archive is unavailable, only this node's files are searched, and the warning says
+        why. A wrong archive encryption key is raised instead if the archive may hold matching
+        transactions, because retrying cannot fix it.
         """
         found = self._operations.channel(self._channel)
         try:

@@ -138,7 +138,9 @@ async def _send_base64_lines(send: _JsonLineSender, data: bytes) -> None:
 
 
 class _RangeReply(StreamedReply):
-    """A streamed reply that reads the log while it is being sent."""
+    """An HTTP response that streams events of one binlog file as JSON lines, reading them from this
+    node or from the archive while it sends.
+    """
 
     def __init__(
         self,

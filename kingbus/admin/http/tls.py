@@ -1,7 +1,7 @@
-"""TLS on the ports of the admin API and the metrics, up to the first decrypted byte.
+"""Performs the server side of the TLS handshake on the admin API's port and the metrics port.
 
-A client costs a task and a few kilobytes until its handshake is done. OpenSSL refuses messages that
-are too long for a handshake; the time is limited here. A client that sends plain HTTP to a TLS port
+Until its handshake is done, a client costs only a task and a few kilobytes: OpenSSL limits the size
+of handshake messages, and this module limits the time. A client that sends plain HTTP to a TLS port
 gets an error in plain HTTP.
 """
 
@@ -38,10 +38,10 @@ _OPENSSL_REASON_TEXTS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortTls:
-    """The TLS of a port.
+    """The TLS configuration of one HTTP port of this node.
 
-    `context` returns the context for the next connection, `revoked` the revoked client
-    certificates. With `plain`, HTTP without TLS is served too.
+    `context` returns the SSL context for the next connection, and `revoked` returns the revoked
+    client certificates. If `plain` is true, the port also accepts HTTP without TLS.
     """
 
     context: Callable[[], ssl.SSLContext]

@@ -1,9 +1,9 @@
-"""Pure code that writes the steps of a promotion, and the old source's later states, as journal
-lines.
+"""Pure code that describes the steps of promoting a replica to source, and what then happens to the
+old source, as entries of the event journal (`kingbus events`).
 
-Each step has its own subject, such as `promotion 7/lost`, and is recorded once. The journal itself
-shows which steps have been recorded, so a new leader continues where the previous leader stopped.
-For the new leader's sake, a line's state also holds the time at which writes stopped.
+Each step is recorded once, under its own subject such as `promotion 7/lost`. A new Raft leader can
+therefore see from the journal which steps are still missing. An entry's state also holds the time
+at which writes stopped, so that a new leader can report the length of the pause.
 """
 
 import math
@@ -28,9 +28,9 @@ process (the guard) to explain its choice of candidate.
 """
 LOGGED_CALL_OFFS_MAX: Final = 3
 CALL_OFF_WINDOW_SECONDS: Final = 600.0
-"""The time window in which called-off promotions are counted. After `LOGGED_CALL_OFFS_MAX` of them,
-an automatic failover attempt is recorded only if it changes the source, because repeated failures
-would otherwise fill the journal.
+"""The time window in which cancelled promotions are counted. Once `LOGGED_CALL_OFFS_MAX` of them
+are in the event journal, further automatic failover attempts are recorded only if they change the
+source, so that repeated failures cannot flood the journal.
 """
 _STEP_SOURCE_LOST: Final = "lost"
 _STEP_SOURCE_FENCED: Final = "fenced"
@@ -39,7 +39,9 @@ _FINAL_OLD_SOURCE_STATES: Final = frozenset({_STATE_REJOINED, "removed"})
 
 
 class PromotionJournal:
-    """Finds the lines that the journal lacks about the promotions of one channel."""
+    """Works out which steps of recent promotions of a replica to source, on one replication
+    channel, are not in the event journal yet.
+    """
 
     def __init__(self, channel: str, journal: Sequence[JournalLine], now: float) -> None:
         self._channel = channel
@@ -56,11 +58,12 @@ class PromotionJournal:
     def observe_promotion_steps(
         self, promotions: Sequence[ObservedPromotion], pulling: Sequence[Observation], address: str
     ) -> Iterator[Observation]:
-        """Yield journal observations for the steps of recent promotions, with the state of
-        replication from the source inserted in chronological order.
+        """Yield event journal entries for the steps of recent promotions and for the relay's
+        replication state, in chronological order.
 
-        `pulling` is that replication state, and `address` is the server to which the relay is
-        connected.
+        `pulling` holds the replication state, and `address` is the server from which the relay
+        replicates. If that is the newly promoted server, the state is placed just before the end of
+        its promotion.
         """
         is_changed = bool(promotions) and promotions[-1].record.candidate == address
         if not is_changed:
@@ -106,7 +109,9 @@ class PromotionJournal:
             )
 
     def _steps_after_source_switch(self, found: ObservedPromotion) -> Iterator[Observation]:
-        """Yield how the promotion ended, and for how long writes were paused."""
+        """Yield the event journal entries for a finished promotion: either that it was cancelled,
+        or which replica became the source and for how long writes were paused.
+        """
         record = found.record
         if record.state in OPEN or not self._is_due(found):
             return
@@ -142,8 +147,9 @@ class PromotionJournal:
         entries: Iterable[Instance],
         presence: Mapping[str, FormerSourceState],
     ) -> Iterator[Observation]:
-        """Yield the state of each former source, until that server is a replica again or is
-        removed.
+        """Yield an event journal entry for the current state (such as down, read-only or rejoined)
+        of each server that a failover replaced as the source. A server is followed until it is a
+        replica again or is removed.
         """
         recorded = {each.address: each for each in entries}
         followed = [each.address for each in recorded.values() if each.role == ROLE_FORMER_SOURCE]
@@ -162,7 +168,9 @@ class PromotionJournal:
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
             if is_last and last.state == PROMOTION_SWITCHED:
-                continue  # Skip the old source while the promotion is still changing it.
+                # Skip the replaced source until the promotion has finished, because its state may
+                # still change.
+                continue
             is_fenced = any(each.address == address for each in last.fenced)
             is_fenced = (
                 is_fenced and is_last and is_new and not self._has_old_source_line_since(last)
@@ -174,8 +182,8 @@ class PromotionJournal:
             )
 
     def _has_old_source_line_since(self, last: Promotion) -> bool:
-        """Return whether the journal has reported the old source's state since it recorded this
-        promotion.
+        """Return whether the event journal has an entry about the replaced source server that is
+        newer than its entry about the promotion `last`.
         """
         line = self._last_lines.get(self._append_channel_name(f"former-source {last.replaces}"))
         promoted = self._last_line_for_step(last, "")
@@ -187,8 +195,9 @@ class PromotionJournal:
             record, PROMOTION_CALLED_OFF
         ):
             return False
-        # Write no lines about a promotion this old, because it was superseded or its lines have
-        # already left the journal.
+        # Do not record a promotion that is more than an hour old. Either a later promotion has
+        # replaced it, or its entries were already written and have since expired from the event
+        # journal.
         since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
         if self._now - since > FORGET_SUBJECT_AFTER_SECONDS:
             return False
@@ -227,8 +236,8 @@ class PromotionJournal:
         record = found.record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
         end = f"the end of the promotion at {_format_time_in_tenths(ended_at)}"
-        # Nobody could write to a candidate whose promotion was not finished, so the pause began
-        # with that earlier promotion.
+        # If this promotion replaced an unfinished one, measure the write pause from that earlier
+        # promotion, because its server never accepted writes.
         first = record.unfinished if record.HasField("unfinished") else record
         own = found if first is record else ObservedPromotion(record=first, noticed_at=0)
         if own.loss or self._last_line_for_step(first, _STEP_SOURCE_LOST):
@@ -244,8 +253,8 @@ class PromotionJournal:
             )
             start = "the fence of the old source"
             if any("read_only" in each.were_on for each in first.fenced[:1]):
-                # Treat the start of the pause as unknown, because the old source was already
-                # read-only before the promotion.
+                # The old source was already read-only before the promotion, so the time at which
+                # writes stopped is unknown.
                 began_at = 0
         if not 0 < began_at <= ended_at:
             return f"{record.candidate} takes writes since {end}; when writes stopped is not known"
@@ -295,8 +304,9 @@ def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
 
 
 def _old_source_state(entry: Instance | None, seen: FormerSourceState) -> tuple[str, str]:
-    """Return a former source's state and its description. Both are empty if the state is
-    unknown.
+    """Return the state (such as `down` or `rejoined`) of a server that was the source before a
+    failover, and the end of a sentence about it for the event journal. Both are empty if the state
+    is unknown.
     """
     if entry is None:
         return "removed", "was removed from the list of instances"

@@ -1,5 +1,5 @@
-"""Pure code that decides which journal lines to write, from current observations and earlier
-lines.
+"""Pure code that compares the current state of nodes, sources and replicas with the event journal
+(`kingbus events`), and decides which changes get a new entry.
 """
 
 import re
@@ -43,8 +43,9 @@ _FINAL_STATE_BY_KIND: Final = {
     KIND_MEMBER: (_STATE_REMOVED, "{} was removed from the cluster"),
     KIND_WARNING: ("over", ""),
 }
-"""For members and warnings, the state and the text of the last journal line once they no longer
-exist. `{}` stands for the member's name.
+"""The (state, text) of the closing entry that the event journal gets when a cluster member is
+removed or a warning ends. `{}` stands for the member's name, and an empty text repeats the
+warning's text.
 """
 _DIGITS_PATTERN: Final = re.compile(r"\d+")
 
@@ -53,11 +54,12 @@ JournalSubjectKey = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """The current state of one journal subject, such as a member or a replica.
+    """The current state of something that the event journal tracks, such as a node being up or a
+    replica being connected. An entry is written when the state changes.
 
-    `state` is empty if it is unknown now. `name` is the subject's name in the text, if that
-    differs. A `usual` state that was never reported needs no line when a leader starts. The oldest
-    binlog file needs no line until it changes.
+    `state` is empty while it is unknown. `name` is the display name, if it differs from `subject`.
+    `usual` marks a normal state, which a new leader does not record when it first sees it. The
+    oldest binlog file is likewise recorded only when a purge changes it.
     """
 
     kind: str
@@ -75,8 +77,9 @@ class Observation:
         key, even if its text changes.
         """
         code = self.code if self.kind == KIND_WARNING else ""
-        # Use the text without its numbers as the key for warnings with the generic code `OTHER`,
-        # because a node can have several unrelated ones.
+        # Unrelated warnings of one node can share the generic problem code `OTHER`. Tell them apart
+        # by their text, with digits masked so that a changing number does not count as a new
+        # warning.
         return (
             self.kind,
             self.subject,
@@ -102,9 +105,10 @@ class _LastReport:
 
 
 class ChangeTracker:
-    """Tracks which states one leader has reported in the journal, and finds the changes.
+    """Remembers the last state that the event journal recorded for each node, source, replica and
+    warning, and detects which states have changed since.
 
-    `lines` is the content of the journal when the leader starts.
+    `lines` holds the journal's existing entries at the time when this node becomes the leader.
     """
 
     def __init__(self, lines: Iterable[JournalLine]) -> None:
@@ -171,8 +175,8 @@ class ChangeTracker:
     def _observe_vanished_subjects(
         self, kind: str, observations: Sequence[Observation], now: float, silent: Container[str]
     ) -> Iterator[Observation]:
-        """Yield observations for warnings that no longer apply, and for members that were
-        removed.
+        """Yield a closing journal entry for each warning that has ended and each cluster member
+        that was removed, which are recognized by their absence from `observations`.
         """
         present = {observation.key for observation in observations}
         state, text = _FINAL_STATE_BY_KIND.get(kind, ("", ""))
@@ -194,8 +198,8 @@ class ChangeTracker:
 def build_journal_lines(
     observations: Iterable[Observation], after: int, now: float, *, with_codes: bool = True
 ) -> list[JournalLine]:
-    """Build the journal lines for these observations. `after` is the last line's time in
-    microseconds.
+    """Convert observed state changes into event journal entries. Timestamps also serve as ids, so
+    each entry's time is made later than `after`, the previous entry's time in microseconds.
     """
     lines = []
     for observation in _combine_replicas(observations):

@@ -46,8 +46,8 @@ _CODES_WITHOUT_WARNING_LINE: Final = frozenset(
     | {"source-stopped", "source-unreachable", "source-error"}
     | {"source-password", "source-privilege", "source-purged"}
 )
-"""The codes of problems that get no warning line, because the journal records them sooner as the
-state of a member, source or replica.
+"""The health problems, such as `member-down`, for which the event journal writes no warning. The
+journal already records each of them as a state change of the node, source or replica.
 """
 
 
@@ -63,10 +63,11 @@ def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Observation]:
 def members(
     cluster: Cluster, status: NodeStatus, announced: Container[int]
 ) -> Iterator[Observation]:
-    """Yield for each member whether the leader sees it as up or down.
+    """Yield, for the event journal, whether each cluster member is up or down as seen from the
+    leader.
 
-    A new learner does not count as down before it has taken part in the cluster. `announced` holds
-    the ids of the members that have.
+    A newly added Raft learner that has never started is not reported as down. `announced` holds the
+    ids of the members that have started at least once.
     """
     for member in cluster:
         is_up = member.id in status.up
@@ -90,8 +91,8 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
     if receiver.status == "running":
         found, text = f"running, {receiver.address}", f"pulling from {receiver.address}"
     elif receiver.status == "stopped":
-        # Report no state if the source is configured as started, because a new leader's receiver is
-        # stopped for a moment although nobody stopped it.
+        # Record `stopped` only if an operator stopped replication. Just after a Raft election the
+        # new leader has not started replicating yet, which is not worth a journal entry.
         found, text = "" if state.source_config.started else "stopped", "the receiver is stopped"
     elif receiver.error:
         # Remove the address with which most error texts begin, so that it does not appear twice.
@@ -107,10 +108,11 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
 
 
 def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
-    """Describe the commits that the source confirmed without a semi-sync acknowledgement.
+    """Build the event journal entry for commits that the source completed without a semi-sync
+    acknowledgement, for example after a timeout.
 
-    The state contains the source's counter, so the next leader adds a line only if the counter has
-    changed.
+    The entry's state includes the source's total count of such commits, so that a new leader writes
+    another entry only if that count has changed.
     """
     last = receiver.lapse
     return Observation(

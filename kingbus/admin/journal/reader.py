@@ -17,8 +17,8 @@ from kingbus.state.journal import JOURNAL_LINES_MAX
 
 
 class JournalReader:
-    """Serves the journal from this node's state. Every member has the journal, so no leader is
-    needed.
+    """Serves `GET /events`, the history of cluster events such as elections and failovers. Every
+    node has a copy of this journal, so the route works without a leader.
     """
 
     TAG = "audit"

@@ -22,9 +22,10 @@ REPAIR_REPORT_RETRY_SECONDS: Final = 2.0
 
 
 class RepairReporter:
-    """Sends this member's reports of repairs, and collects all of them on the leader.
+    """Tells the leader when this node has repaired its own damaged data, and on the leader collects
+    these reports for the event journal.
 
-    Run `run` in the member's nursery. The leader's journal calls `take`.
+    Every node runs `run` as a background task. The leader's journal writer calls `take`.
     """
 
     def __init__(self, node: RaftDriver, transport: Transport) -> None:
@@ -42,11 +43,15 @@ class RepairReporter:
             self._sender.send_nowait(text)
 
     def take(self) -> list[Observation]:
-        """Return and remove the repairs that members have reported since the last call."""
+        """On the leader, return and clear the reports of data repairs that nodes have sent since
+        the last call.
+        """
         return [self._heard.popleft() for _ in range(len(self._heard))]
 
     async def run(self) -> None:
-        """Send the reports to the leader, until cancelled."""
+        """Send this node's queued reports of data repairs to the leader, retrying each until it is
+        accepted. Runs until cancelled.
+        """
         async for text in self._unsent:
             while not await self._send_report_to_leader(text.encode()):  # noqa: ASYNC110 - a retry
                 await trio.sleep(REPAIR_REPORT_RETRY_SECONDS)

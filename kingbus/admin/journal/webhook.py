@@ -1,8 +1,9 @@
-"""Sends the journal's lines to an external program while this node is the leader.
+"""Posts the entries of the cluster's event journal (`kingbus events`) to the configured webhook URL
+while this node is the leader.
 
-A leader resends a line until the program accepts it or the line has left the journal. The delivery
-position is not replicated, so a new leader begins with the lines of the last minute. Those lines
-may arrive twice, with the same ids, and older lines that were not delivered yet are never sent.
+An entry is resent until the webhook accepts it or it expires from the journal. Delivery progress is
+not replicated, so a new leader starts with the entries of the last minute. These may arrive twice,
+with the same ids, and older undelivered entries are never sent.
 """
 
 import re

@@ -47,10 +47,11 @@ _log = get_logger("journal")
 
 
 class JournalWriter:
-    """Observes the cluster and writes the changes to the journal.
+    """While this node is the leader, polls the state of nodes, sources and replicas, and appends
+    each change to the event journal (`kingbus events`).
 
-    `channels` returns all channels by name, and `seen` returns the replicas that any member has
-    seen.
+    `channels` returns all replication channels by name, and `seen` returns the replicas that have
+    connected to any node.
     """
 
     def __init__(

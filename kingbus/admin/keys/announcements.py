@@ -1,4 +1,6 @@
-"""The commands about keys and certificates that the leader proposes without any request."""
+"""The Raft log entries that the leader writes on its own initiative to set up the cluster's
+encryption key and TLS certificates.
+"""
 
 from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
@@ -8,8 +10,8 @@ from kingbus.security.secrets import ClusterSecret
 
 
 class KeyAnnouncements:
-    """Proposes commands about keys and certificates. Each method returns once this node has applied
-    the command.
+    """Writes the id of the cluster's encryption key and the cluster's TLS settings to the Raft log.
+    Each method returns once this node has applied the entry.
     """
 
     def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
@@ -23,13 +25,16 @@ class KeyAnnouncements:
         await self._propose_and_wait(Command(cluster_key=secret.announce()))
 
     async def announce_certificate(self, made: ServerCertificate) -> None:
-        """Store the TLS certificate for the replica ports of all nodes in the Raft log. Of several
-        certificates with the same number, the first in the log wins.
+        """Write to the Raft log the TLS certificate that all nodes present to replicas. If several
+        nodes propose a certificate with the same sequence number, the first entry in the log is
+        used.
         """
         await self._propose_and_wait(Command(server_certificate=made))
 
     async def require_peer_tls(self) -> None:
-        """Propose that from now on members must have certificates."""
+        """Record in the Raft log that, from now on, nodes must authenticate each other with TLS
+        certificates.
+        """
         await self._propose_and_wait(Command(peer_tls=PeerTls(required=True)))
 
     async def _propose_and_wait(self, command: Command) -> None:

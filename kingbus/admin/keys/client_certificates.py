@@ -81,8 +81,8 @@ def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> 
             f"{CERTIFIED_CLIENT_NAMES_MAX} other names have valid certificates, which is the limit",
             hint="certificates with a shorter --ttl expire sooner; to list them: kingbus ca issued",
         )
-    # An earlier certificate from this authority may expire later than the new one, so keep the
-    # latest expiry.
+    # Only one expiry time is stored per client name. Keep the latest, because an earlier
+    # certificate for this name from the current CA may outlive the new certificate.
     earlier = [each.expires for each in announced.issued if each.name == name and not each.changes]
     expires = max([now + ttl, *earlier])
     del announced.issued[:]
@@ -90,8 +90,9 @@ def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> 
 
 
 def record_ca_rotation(announced: ClusterKey) -> None:
-    """Record that the authority was rotated, and forget the certificates that the rotation has
-    invalidated.
+    """Count one more rotation of the cluster's certificate authority for each issued and each
+    revoked client certificate. Drop the records of issued certificates that are now
+    `CA_ROTATIONS_MAX` rotations old, and therefore invalid.
     """
     for revoked in announced.revoked:
         revoked.changes += 1
@@ -103,8 +104,8 @@ def record_ca_rotation(announced: ClusterKey) -> None:
 
 
 def invalid_after_next_rotation(announced: ClusterKey) -> list[str]:
-    """Return the names whose certificates are valid now, but that the next rotation would
-    invalidate.
+    """Return the names of the clients whose TLS certificates are valid now, but would become
+    invalid if the cluster's certificate authority were rotated once more.
     """
     changes, now = CA_ROTATIONS_MAX - 1 - bool(announced.former_id), time.time()
     issued = (each for each in announced.issued if each.expires > now)

@@ -1,14 +1,13 @@
-"""Distributes the cluster key to all members.
+"""Distributes the cluster key, which encrypts the passwords in the Raft log, to all nodes.
 
-The log only announces the key, by its id and a known text encrypted with the key. If no key is
-announced, the first leader generates a key or takes the configured key, and stores it in a file
-with mode 0600 in its data directory. A member without the key requests it from the others over the
-peer connection, checks it against the announcement, and stores it too. A configured key must be the
-announced key. Otherwise the node stops, so that the mistake is not first noticed at a failover.
+The Raft log holds only an announcement of the key: its id and a known text encrypted with it. In a
+new cluster, the first leader generates a key or takes the configured key, and stores it with mode
+0600 in its data directory. A node without the key requests it from the other nodes, checks it
+against the announcement, and stores it too. A node whose configured key differs stops, so that the
+mistake is not first noticed at a failover.
 
-A member that joins, or rebuilds its index, applies old announcements first. These may name keys
-that were replaced and removed long ago, so the member ignores them until it reaches a recent
-announcement.
+A node that replays the Raft log from the start sees announcements of keys that were replaced long
+ago. It ignores them until it reaches a recent announcement.
 """
 
 from collections.abc import Awaitable, Callable
@@ -90,18 +89,21 @@ class KeyDistribution:
 
     @property
     def trust(self) -> Trust | None:
-        """The certificate authorities for connections between members.
+        """The certificate authorities that verify TLS connections between nodes, or None until this
+        node has the cluster key from which they are derived.
 
-        During a key rotation they are derived from the former key, until all members have the new
+        During a key rotation they are derived from the former key, until all nodes have the new
         key.
         """
         return Trust.of(self.secret, self._verified) if self.secret is not None else None
 
     @property
     def lineage(self) -> Lineage | None:
-        """The certificate authority for clients, with its predecessors.
+        """The certificate authority that issues client certificates, together with the former
+        authorities that it replaced. None if this node has no cluster key yet.
 
-        With a configured key, the authority is available even before the log announces a key.
+        With `cluster-key-file`, the authority is available even before the Raft log has confirmed
+        the key.
         """
         trust, announced = self.trust, self._verified
         if trust is None or announced is None:
@@ -118,8 +120,9 @@ class KeyDistribution:
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of all keys that this node has. The list is empty until the node has the
-        announced key.
+        """The ids of all cluster encryption keys that this node holds, of which there can be
+        several around a key rotation. The list is empty until the node has the key that the Raft
+        log names as current.
         """
         return self.secret.key_ids if self.secret is not None else []
 
@@ -146,7 +149,8 @@ class KeyDistribution:
         secret, trust = await self.wait(), self.trust
         if trust is None or trust.next_secret is None:
             return secret.key
-        # Include the former key, because the members still use certificates derived from it.
+        # A key rotation is in progress. Send the former cluster key too, because the nodes' TLS
+        # certificates are still derived from it.
         return secret.key + trust.secret.key
 
     async def load(self) -> None:
@@ -168,13 +172,15 @@ class KeyDistribution:
                 raise self._wrong_key_error(error) from error
             if self._configured is not None or announced is None:
                 raise
-            # The other members have the announced key, so request it from them instead of stopping.
+            # The key file in the data directory is unreadable or has the wrong key. Do not stop the
+            # node, because it can request the right cluster key from the other nodes.
             self._secret = None
         except KeyNotKeptError as error:
             assert announced is not None, "otherwise nothing is written"
             _log.error("the cluster's new key is not used yet", reason=str(error))
-            # Keep using the former key. Store a copy of the log's key record, so that the next
-            # `step` sees a different object and tries again to save the new key.
+            # The new cluster key could not be saved to disk, so keep using the former key. Remember
+            # a copy of the key's record, not the record itself, so that the identity check in
+            # `step` fails and the save is retried.
             self._verified = copy_protobuf_message(announced)
 
     async def reload_key_file(self) -> None:
@@ -235,8 +241,9 @@ class KeyDistribution:
             return False
         if node.is_behind_members:
             return True
-        # Recognize a prepared key rotation: the file's first key is then the next key, which this
-        # node has already reported to the cluster.
+        # The first key in `cluster-key-file` differs from the current key. If this node has already
+        # reported that key to the cluster, an operator added it for a coming rotation, so the Raft
+        # log's key is not outdated.
         own = self._state().members.get(node.status().member_id)
         is_next = own is not None and secret.key_id in own.key_ids
         if is_next and announced.key_id in secret.key_ids:
@@ -244,11 +251,11 @@ class KeyDistribution:
         return node.applied < self._committed_at_start
 
     async def _handle_unknown_key(self, announced: ClusterKey) -> ClusterSecret | None:
-        """Handle an announced key that this node does not have.
+        """Handle the case that the Raft log names a cluster key which this node does not have.
 
         With `cluster-key-file`, reread the file in case the key was added since, and raise
-        WrongKeyError if it was not. Otherwise return None, so that the key is requested from
-        another member.
+        WrongKeyError if it was not. Otherwise return None, so that the caller requests the key from
+        another node.
         """
         if self._configured is None:
             _log.warning("the cluster has another key; requesting it")

@@ -27,18 +27,20 @@ SERVER_CERTIFICATE_VERSION = version_needed(Command(server_certificate=ServerCer
 
 
 class CertificateConsumer(Protocol):
-    """The interface to all of this node's listeners for clients."""
+    """The interface through which a new TLS certificate is installed on all ports at which this
+    node accepts MySQL clients and replicas.
+    """
 
     async def show(self, made: GeneratedCertificate) -> None:
         """Present this TLS certificate to clients from the next connection on."""
 
 
 class ListenerCertificate:
-    """Keeps this member's copy of the listener certificate, and creates and renews the certificate
-    in the log.
+    """Provides the TLS certificate that every node presents to replicas. The leader creates and
+    renews the certificate in the Raft log, and each node installs it from there.
 
-    `announce` proposes a certificate for the log. `lowest_version` returns the lowest command
-    version among the members.
+    `announce` writes a certificate to the Raft log. `lowest_version` returns the newest log format
+    that all nodes understand.
     """
 
     def __init__(

@@ -1,12 +1,13 @@
-"""Rotates the cluster key and the members' certificate authority without interrupting service.
+"""Rotates the cluster's encryption key and its certificate authority (CA) without interrupting
+service.
 
-The log announces the new key. Members either take the key from the announcement, where it is
-encrypted with the former key, or already have it in their `cluster-key-file`. The leader then
-re-encrypts the secrets in the log. Until every member has the new key, the members use certificates
-derived from the former key, so that a member that was down can return.
+The new key is announced in the Raft log. Nodes either decrypt it from that entry with the former
+key, or already have it in their `cluster-key-file`. The leader then re-encrypts the stored secrets.
+Until every node has the new key, nodes keep using certificates derived from the former key, so that
+a node that was down can return.
 
-The authority is derived from the key and has generations. Certificates of an earlier generation are
-refused. Individual client certificates can be revoked, which the key's announcement records.
+The CA is derived from the key and a generation number, and nodes refuse each other's certificates
+of an earlier generation. Client certificates can also be revoked by name.
 """
 
 import hashlib
@@ -185,9 +186,11 @@ class KeyRotationOperations:
         prepare=_with_key_id,
     )
     async def rotate_key(self, request: schema.RotateKey) -> dict[str, Any]:
-        """Announce another cluster key: a new one, or the first one in `cluster-key-file`.
+        """Start rotating the cluster's encryption key, to the first key in `cluster-key-file` or
+        else to a newly generated key.
 
-        Does nothing if the key to replace is no longer in use.
+        Does nothing if the key that the request names has already been replaced, so the request can
+        safely be repeated.
         """
         async with self._lock:
             former, present = await self.keys.wait(), self._relays.state.cluster_key
@@ -224,8 +227,9 @@ class KeyRotationOperations:
         ).model_dump()
 
     async def _with_generation(self, request: schema.RotateAuthority) -> schema.RotateAuthority:
-        """Add the current generation to the request, so that a repeated request does not rotate a
-        second time.
+        """Add the certificate authority's current generation number to a request to rotate it. If
+        the request is then repeated, the leader sees that this generation is gone and does not
+        rotate a second time.
         """
         key = await self._current_key_after_catch_up()
         if key is None or request.generation:
@@ -244,9 +248,11 @@ class KeyRotationOperations:
         prepare=_with_generation,
     )
     async def rotate_authority(self, request: schema.RotateAuthority) -> dict[str, Any]:
-        """Start the next generation of the authority for the members' certificates.
+        """Replace the certificate authority that signs the nodes' TLS certificates with its next
+        generation.
 
-        Does nothing if the generation that the request names has already been replaced.
+        Does nothing if the generation that the request names has already been replaced, so the
+        request can safely be repeated.
         """
         async with self._lock:
             secret, announced = await self.keys.wait(), copy_protobuf_message(self._settled())
@@ -338,8 +344,9 @@ class KeyRotationOperations:
         now = int(time.time())
         if self._relays.state.lowest_version(members) >= SERIAL_PREFIX_VERSION:
             return RevokedCertificates(name=name, time=now, serial_prefix=secrets.randbits(63) + 1)
-        # Older members compare times, and a revocation cannot wait for their upgrade. The time is
-        # always later than the last revocation's, because this leader's clock may be behind.
+        # Some node runs an older kingbus version, which can only revoke certificates by their time
+        # of issue, and a revocation cannot wait for an upgrade. Use a later time than this name's
+        # previous revocation, in case this leader's clock is behind.
         return RevokedCertificates(name=name, time=max(now, self.revoked.times.get(name, 0) + 1))
 
     async def step(self) -> None:
@@ -362,26 +369,29 @@ class KeyRotationOperations:
             return
         if self._members_not_using(announced.key_id):
             return
-        # Revoke the unused join tokens, because they name the former certificate authority, with
-        # whose key somebody could impersonate this cluster.
+        # Revoke the unused join tokens before completing the key rotation. They make a joining node
+        # trust the former certificate authority, so anyone with the former key could pose as this
+        # cluster.
         await self._revoke_unused_join_tokens()
         async with self._lock:
-            # Read the announcement again, because a certificate may have been revoked meanwhile.
+            # Reread the cluster key's record under the lock. It also lists the revoked client
+            # certificates, and another request may have added one meanwhile.
             settled = copy_protobuf_message(self._require_key_record())
             for of_former in ("former_id", "handed", "generation"):
                 settled.ClearField(of_former)
             former = secret.chosen(announced.former_id)
-            # Forget the former authorities and their certificates if the former key has already
-            # been removed from cluster-key-file.
+            # If the operator has already removed the former key from cluster-key-file, its
+            # certificate authority can no longer be derived. Drop the records of former authorities
+            # and of the client certificates that they issued.
             if former is None:
                 settled.ClearField("former_authorities")
                 settled.ClearField("issued")
             else:
                 before = Authority.of(former, max(announced.generation, 1))
                 _record_former_authority(settled, before, Authority.of(secret))
-                # Whoever has the former key can issue certificates that stand for passwords. So the
-                # former authority's client certificates stay valid only if a client would otherwise
-                # be locked out.
+                # Anyone with the former cluster key could forge client certificates, which the
+                # admin API accepts instead of passwords. So stop accepting the former authority's
+                # client certificates, unless some client still has no newer certificate.
                 settled.former_authorities[0].ends_clients = not invalid_after_next_rotation(
                     settled
                 )
@@ -432,10 +442,11 @@ class KeyRotationOperations:
         return announced
 
     def _members_not_using(self, key_id: str) -> list[str]:
-        """Return the names of the members that have not changed to this key.
+        """Return the names of the nodes that have not yet switched to the cluster key `key_id`.
 
-        A member announces the key that it uses first. Having the key in `cluster-key-file` is not
-        enough: a member that was down during the change still needs the former certificates.
+        Each node publishes its key ids with the active key first. Merely having the key in
+        `cluster-key-file` does not count, because a node that was down during the rotation still
+        uses certificates derived from the former key.
         """
         known = self._relays.state.members
         return sorted(
@@ -459,8 +470,9 @@ def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> lis
 
 
 def _record_former_authority(announced: ClusterKey, former: Authority, present: Authority) -> None:
-    """Record the former authority with a proof of its successor, for clients that only trust the
-    former one.
+    """When the certificate authority is rotated, save the former authority's certificate with a
+    signed proof that `present` succeeds it. Clients that trust only the former authority use the
+    proof to accept the new one.
     """
     noted = former.with_successor(present)
     known = [
@@ -498,10 +510,11 @@ def _format_names(names: Sequence[str]) -> str:
 
 
 def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:
-    """Return a revocation that can be dropped, because its certificates have become invalid anyway.
+    """When the list of revoked client names is full, return an entry that can be dropped because CA
+    rotations have invalidated its certificates anyway. Raises ConflictError if there is none.
 
-    Raises ConflictError if there is none. Such revocations are dropped only when the list is full,
-    because an operator's file may still trust the authority that issued the certificates.
+    Entries are not dropped earlier, because an operator's CA file may still trust the authority
+    that issued the certificates.
     """
     found = next((each for each in revoked if each.changes >= CA_ROTATIONS_MAX), None)
     if found is None:

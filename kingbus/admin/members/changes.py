@@ -123,8 +123,9 @@ class MemberOperations:
         return self._node.cluster.find(name)
 
     def _check_leadership_can_move(self) -> None:
-        """Raise ConflictError if the source now refuses the login, so that a new leader could not
-        replicate.
+        """Raise ConflictError if the source currently refuses the relay's login. The present leader
+        may still have a working connection, but a new leader would have to log in again and could
+        not replicate.
         """
         for each in self._source_problems():
             if each.code in LOGIN_REFUSAL_CODES:

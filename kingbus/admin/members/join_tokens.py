@@ -226,8 +226,9 @@ class JoinTokens:
             used.members_index = self._node.cluster.index
             await self._propose_join_token(used)
             if self._relays.state.join_tokens.get(token.id) != used:
-                # Check the token again to raise the right error, because another node has used it
-                # first or it was revoked.
+                # Our write to mark the join token as used had no effect, because another node used
+                # the token first or it was revoked. Validate the token again to raise the matching
+                # error.
                 self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
         return await self._members.add_checked_member(member, is_added=is_added)
@@ -277,8 +278,9 @@ class JoinTokens:
         if (token.used_by, token.peer_url) != (member.name, normalize_url(member.peer_url)):
             return False
         known = self._node.cluster.named(member.name)
-        # If the member does not exist, allow the retry only if the membership is unchanged since
-        # the token was used. Otherwise the member may have been added and removed.
+        # The join token is marked as used, but its node is not a member. Allow a retry only if the
+        # membership has not changed since, or else a node that was added and then removed could
+        # rejoin with the same token.
         if known is None:
             return self._node.cluster.index == token.members_index
         return known.id not in self._relays.state.members
@@ -331,8 +333,8 @@ class JoinCallHandler:
         try:
             members = await self._forward("POST", ADMIT_MEMBER_PATH, admitted)
         except KingbusError as error:
-            # Do not replicate refusals of unknown or unchecked tokens, because anybody can invent
-            # tokens.
+            # Write a refused join attempt to the replicated audit log only if its token exists.
+            # Anybody can send invented tokens, and could otherwise flood that log.
             is_known = status_of(error) not in {NotFoundError.status, UnavailableError.status}
             await self._audit_join_attempt(who, member, refusal=str(error), replicate=is_known)
             raise

@@ -85,7 +85,8 @@ class MemberReplacement:
                 await self._copy_listener_configs(former_id, new)
                 return
             old = cluster.find(request.name)
-            # An earlier attempt may already have added this member as the replacement.
+            # If an interrupted `member replace` has already added this member as the replacement,
+            # finish that attempt by copying the old member's settings for replica connections.
             if is_replacement_member(old, cluster):
                 await self._copy_listener_configs(former_id, old)
             if set(urls) <= set(old.peer_urls):
@@ -112,8 +113,8 @@ class MemberReplacement:
         return member
 
     async def _is_pending_replacement(self, member: Member) -> bool:
-        """Return whether this member is a replacement from an earlier request that has yet to start
-        or catch up.
+        """Return whether an earlier `member replace` added this member, and its empty node has not
+        started or caught up yet. A repeated request then has nothing to do.
         """
         if not is_replacement_member(member, self._node.cluster):
             return False
@@ -122,8 +123,9 @@ class MemberReplacement:
             return member.promote
         if member.id in self._relays.state.members or self._node.peers.was_heard(member.id):
             return False
-        # Ask the other nodes whether they have ever had contact with this member, because a former
-        # leader that has would refuse an empty node with its id.
+        # Ask the other nodes whether this member has ever been running. A node that has seen it
+        # would refuse an empty node under the same member id, so the member must then be replaced
+        # again.
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
                 reply = await self._transport.call(
@@ -164,10 +166,11 @@ def _is_or_will_be_voter(member: Member) -> bool:
 
 
 async def revoke_used_tokens(node: RaftDriver, relays: Relays, name: str) -> None:
-    """Revoke the join tokens that an earlier member of this name used, before the name is reused.
+    """Before a member name is reused, revoke the join tokens with which an earlier node of that
+    name joined.
 
-    Such a token would prevent a new member that joins without a token from requesting the cluster
-    key.
+    Otherwise the old token's record would prevent the new node, if it joins without a token, from
+    requesting the cluster's encryption key.
     """
     if node.cluster.named(name) is not None:
         return

@@ -12,8 +12,8 @@ from kingbus.state.choice import decode_optional_gtid_set
 
 
 class UnfilterableData(Data):
-    """A transaction that cannot be filtered by table. If `is_lasting` is true, leaving it out does
-    not help.
+    """A transaction that a point-in-time recovery of only some tables cannot split by table, with
+    the `reason`. If `is_lasting` is true, skipping this transaction does not solve the problem.
     """
 
     gtid: str
@@ -22,10 +22,11 @@ class UnfilterableData(Data):
 
 
 class OtherNameData(Data):
-    """A table outside the list that transaction `gtid` renames to or from a listed table.
+    """In a point-in-time recovery of only some tables: an unselected table that the transaction
+    `gtid` renames to or from a selected table.
 
-    Unless the recovery itself creates the table (`is_created`), the server must have it at the
-    start.
+    Unless the recovered transactions create this table (`is_created`), the restored server must
+    already have it.
     """
 
     table: str
@@ -34,20 +35,20 @@ class OtherNameData(Data):
 
 
 class OnlyData(Data):
-    """What the table filter of a recovery will do.
+    """The predicted effects of limiting a point-in-time recovery to some tables.
 
-    `unseen` lists the patterns whose tables no statement creates. `definitions` lists the views,
-    stored programs and foreign keys whose changes are not applied, each with the GTID of its last
-    change. `parents` lists the patterns of other tables whose foreign keys make transactions
-    unfilterable, each with whether the recovery creates the table.
+    `unseen` lists the table patterns for which no CREATE statement was found. `definitions` lists
+    the views, stored programs and foreign keys whose changes are not applied, each with the GTID of
+    its last change. `parents` lists unselected tables whose foreign keys prevent filtering, each
+    with whether the recovery creates the table.
 
-    `names_at_end` maps former table names to the names at the recovery's end, and `later_names`
+    `names_at_end` maps former table names to the names at the recovery's target, and `later_names`
     maps those to today's names. `names_doubt` says why these maps may be incomplete. `new_schemas`
     lists the schemas that the recovery creates.
 
-    `checksum_tables` lists the tables that receive results of pt-table-checksum, each with the GTID
-    of the first such transaction. These transactions are left out, although the log cannot show
-    whether the tables have triggers.
+    `checksum_tables` lists the result tables of pt-table-checksum, each with the GTID of the first
+    transaction on it. These transactions are skipped, although the binary log cannot show whether
+    the tables have triggers.
     """
 
     ignores_case: bool

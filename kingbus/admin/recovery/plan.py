@@ -125,8 +125,9 @@ class PlannedFileData(Data):
 
 
 class LaterData(Data):
-    """A later transaction that depends on a skipped transaction, or only may depend on it if
-    `is_doubtful`.
+    """A transaction that depends on an earlier transaction which the point-in-time recovery skips,
+    for example by changing the same rows. `is_doubtful` means that the dependency is only possible,
+    not certain.
     """
 
     gtid: str
@@ -137,10 +138,11 @@ class LaterData(Data):
 
 
 class StopData(Data):
-    """A skipped transaction, with the GTID set executed `before` it and the later transactions that
-    may need it.
+    """A point at which a point-in-time recovery pauses to skip the transaction `gtid`. `before` is
+    the GTID set executed up to there, and `later` lists the transactions that may depend on the
+    skipped one.
 
-    A plan that skips more than 100 transactions has no such stops.
+    A plan that skips more than 100 transactions lists no such points.
     """
 
     gtid: str
@@ -149,13 +151,13 @@ class StopData(Data):
 
 
 class RecoveryPlanData(Data):
-    """The plan for a recovery.
+    """The plan for rolling a backup forward in a point-in-time recovery.
 
-    `missing` lists the transactions that neither the log nor the archive has. `time`, `file` and
-    `position` describe the recovery's end. `seconds` is a rough estimate of the duration.
-    `statements` perform the recovery manually with a replication user; the list is empty with
-    `only`, or if more than 100 transactions are left out. For `certain` and `received_until` see
-    `recovery.ends`.
+    `missing` lists the needed transactions that neither the nodes nor the archive have. `time`,
+    `file` and `position` give the point at which the recovery stops, and `seconds` roughly
+    estimates its duration. `statements` is the SQL to perform the recovery by hand; it is empty for
+    a recovery of only some tables, or if more than 100 transactions are skipped. The fields
+    `certain` and `received_until` are explained in the module `recovery.ends`.
     """
 
     complete: bool
@@ -169,8 +171,8 @@ class RecoveryPlanData(Data):
     them on a server that later became the source.
     """
     left_out_in_backup: str
-    """Transactions that a later source was restored without, but that the backup contains because
-    it predates that source's first write.
+    """The GTID set of transactions that an earlier point-in-time recovery skipped on a server which
+    then became the source. This backup is older than that recovery, so it still contains them.
     """
     left_out_at: dict[str, str]
     """For each restored server's UUID, the GTID set that earlier recoveries skipped on that
@@ -255,8 +257,9 @@ async def plan(
             )
     chain = GtidSet()
     if later.dependent and not has_too_many_to_list(later.dependent):
-        # Tell the search for dependent transactions whether DDL is being skipped, because skipping
-        # a migration to get rows back would lose all later writes to its table.
+        # Allow the chain of dependent transactions to include DDL only if the operator is already
+        # skipping DDL. Otherwise, skipping a schema migration just to get rows back would lose all
+        # later writes to that table.
         is_ddl = any(kind == DDL for kind, _ in later.left_out_changes)
         chain = await find_transitive_dependents(log, omitted, end, only, may_have_ddl=is_ddl)
     source, choice = state.source, state.choice
@@ -409,11 +412,12 @@ def _describe_dependent_transaction(found: DependentTransaction) -> LaterData:
 
 
 def _skipped_gtids_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
-    """Return the transactions that a later source left out, but that this backup may still contain.
+    """Return the transactions that this backup may still contain, although an earlier point-in-time
+    recovery skipped them on a server that then became the source.
 
-    The backup may contain them unless it has a transaction of the server that left them out. That
-    server is unknown after a restore from the archive, or once its record has been dropped. Then
-    only the current source's transactions can show that the backup is newer.
+    A backup that has a transaction written by that server is newer than the recovery, and so does
+    not contain them. If that server is unknown, as after a restore from the archive, only a
+    transaction of the current source can prove that the backup is newer.
     """
     found, unknown = GtidSet(), state.left_out
     for each in state.choice.restored if state.choice is not None else ():
@@ -422,8 +426,8 @@ def _skipped_gtids_in_backup(state: RelayState, whole: ServedState, backup: Gtid
             found.update(decode_optional_gtid_set(each.left_out).intersect(state.left_out))
     unknown = unknown.union(state.restored_given_up)
     if unknown and whole.files and state.source is not None:
-        # Consider only the binlog files of the current source (its epoch), because the same server
-        # may have been the source earlier, before it was rebuilt.
+        # Count only the transactions that the current source has written since it last became the
+        # source. The same server may also have been the source before it was restored.
         first = next(row for row in whole.files if row.epoch == whole.files[-1].epoch)
         before = GtidSet.decode(whole.previous_gtids(first))
         written = select_gtids_written_by(state.source.source_uuid, whole.executed.subtract(before))

@@ -75,7 +75,9 @@ _log = get_logger("admin")
 
 
 class RecoveryRecords:
-    """The leader's operations that store, renew and remove recoveries in the log."""
+    """The leader's operations that create, extend and remove the temporary users of point-in-time
+    recoveries in the Raft log.
+    """
 
     TAG = "recovery"
 
@@ -202,7 +204,7 @@ class RecoveryOperations:
 
     @Route("GET", PATH, name="recoveries", role=Role.READ, summary="The recoveries")
     def all(self) -> list[replies.RecoveryData]:
-        """List all recoveries by name."""
+        """List all current point-in-time recoveries, sorted by name."""
         return [self._data(user) for user in recoveries(self._relays.state.users)]
 
     @Route(
@@ -227,8 +229,9 @@ class RecoveryOperations:
             )
         end = found.end
         left_out = decode_gtids_from_request(request.without)
-        # Put into the user's name whether transactions are skipped, because the restored server
-        # still shows that name after the recovery has been removed.
+        # Name the replication user `recovery-without-...` if transactions are skipped. The restored
+        # server keeps that name in its replication settings, so the skipping can still be
+        # recognized after the recovery has been removed.
         kind = "recovery-without" if left_out else "recovery"
         name, password = f"{kind}-{secrets.token_hex(4)}", secrets.token_urlsafe(18)
         user = await trio.to_thread.run_sync(new_user, name, password)
@@ -280,8 +283,9 @@ class RecoveryOperations:
             # Allow for a missing field, because a leader that runs an earlier version does not
             # report it.
             text = status.get("received_until")
-            # The reported time is by the source's clock. Subtract that clock's lead, because a
-            # transaction's time is never later than its receipt.
+            # `received_until` is measured by the source's clock. If that clock runs ahead, subtract
+            # the difference, because the time of a transaction is taken to be no later than its
+            # arrival at the relay.
             ahead = max(0, status.get("clock_difference_seconds") or 0)
             found = parse_time(text) - ahead if text else None
             is_just_over = 0 <= time.time() - until < IDLE_SOURCE_WAIT_SECONDS_MAX

@@ -35,8 +35,8 @@ def mark_request_anonymous(*, anonymous: bool) -> Iterator[None]:
     try:
         yield
     finally:
-        # Clear the mark, because tasks that the request has started inherit it and may outlive the
-        # request.
+        # Reset the "no credentials" flag itself when the request ends. Background tasks that the
+        # request started share this flag, and must not be treated as anonymous afterwards.
         mark.is_set = False
         _ANONYMOUS_FLAG_CONTEXT.reset(before)
 

@@ -59,8 +59,9 @@ FORWARD_RPC_METHOD = "admin"
 FORWARDED_CALL_SECONDS_MAX = 20.0
 LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
 _RETRY_SECONDS = 0.05
-# These statuses are used only between members. Both ask for a retry: the first because nothing was
-# done, the second because the outcome is unknown.
+# The statuses with which a node answers a forwarded admin request that should be retried; clients
+# never see them. 421 means that the node is not the leader and did nothing, and 520 that it is
+# unknown whether the change was committed.
 _STATUS_NOT_LEADER = 421
 _STATUS_OUTCOME_UNKNOWN = 520
 
@@ -70,11 +71,11 @@ class _OutcomeUnknownError(KingbusError):
 
 
 class LeaderForwarding:
-    """Both sides of forwarding: sends a request to the leader, and performs it when this node
-    leads.
+    """Forwards admin requests to the Raft leader, and executes the forwarded requests when this
+    node is the leader.
 
-    `channel` returns a channel by name, and `files` lists a channel's files. `has_identity` waits
-    briefly for the server id and uuid of a new cluster.
+    `channel` returns a replication channel by name, and `files` lists a channel's binlog files.
+    `has_identity` waits briefly until a new cluster has generated its server id and UUID.
     """
 
     def __init__(
@@ -96,8 +97,8 @@ class LeaderForwarding:
         self._has_identity = has_identity
         self._files = files
         self.node_ended = trio.Event()
-        """This event is set when this node stops applying Raft log entries, so that requests stop
-        waiting for it.
+        """Set when this node shuts down and stops applying Raft log entries. A forwarded request
+        then stops waiting for its change to be applied here.
         """
         self.known: dict[tuple[str, str], LeaderCall] = {}
         """The operations that a leader performs, keyed by method and path."""
@@ -148,9 +149,9 @@ class LeaderForwarding:
                 return repeat.answer(self._applied(body), body)
             if done:
                 return data
-            # The time that a leader spends on an attempt does not count against the wait. For
-            # example, a leader that is being removed may take long to transfer leadership, and then
-            # the next leader must still be asked.
+            # Count only the pauses between retries against the time limit for finding a leader, not
+            # the attempts themselves. A leader that is being removed may take long to hand over,
+            # and its successor must still be asked.
             seconds_left -= _RETRY_SECONDS
             if seconds_left <= 0 or trio.current_time() >= deadline:
                 if unknown is not None:
@@ -302,8 +303,8 @@ class LeaderForwarding:
             )
             index = self._relays.applied_index
             if request["path"] == PURGE_PATH and not request.get("lists_files"):
-                # An older member passes this reply on unchanged, so the leader must list the
-                # remaining files.
+                # A node of an older kingbus version expects the reply to a purge to list the
+                # remaining binlog files. Newer nodes build that list themselves.
                 pieces = self._files(request["body"].get("channel", ""))
                 data = [file.model_dump() async for piece in pieces for file in piece]
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}

@@ -78,9 +78,13 @@ class NodeServices:
     and returns whether it does.
     """
     reload: Callable[[], Awaitable[Sequence[str]]] | None = None
-    """Reads the password files again; returns a sentence for each password that is not used."""
+    """A function that rereads this node's password files, and returns a warning for each password
+    in them that does not take effect.
+    """
     ask_ports: AdminPortProber = lambda _members: {}
-    """Checks through their admin ports whether unreachable members are running."""
+    """A function that connects to the admin API ports of the members that Raft cannot reach, to
+    find out whether their processes are still running.
+    """
     storage: StorageOperations | None = None
     archive_checks: "ArchiveChecks | None" = None
     backups_changed: Callable[[], Awaitable[str]] | None = None

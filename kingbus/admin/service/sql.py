@@ -84,11 +84,12 @@ class _LeaderReceiverStatus:
 
 
 class SqlAdministration:
-    """Executes the administrative SQL statements of one channel.
+    """Executes administrative SQL statements, such as START REPLICA or CREATE USER, for one
+    replication channel.
 
-    `operations` and `receiver`, which returns this node's own receiver status, are called at each
-    use. `own_users` returns the users of this node's listener. `users_applied` is called when the
-    users in the log have changed.
+    `operations` returns this node's admin operations, and `receiver` its local replication status.
+    `own_users` returns the accounts that `server start` created on this node. `users_applied` is
+    called after the users in the Raft log have changed.
     """
 
     def __init__(
@@ -185,8 +186,8 @@ class SqlAdministration:
         if config is None or not config.addresses:
             raise no_source_configured_error()
         was_started = config.started
-        # Send the request even if the receiver is started, because in the state `error` it triggers
-        # a retry.
+        # Forward START REPLICA to the leader even if replication is already started, because that
+        # makes a relay in the state `error` try again.
         await self._ask_leader(("PUT", START_SOURCE_PATH, {}))
         return not was_started
 
@@ -292,8 +293,9 @@ class SqlAdministration:
                 await self._change_listener_users(
                     order, partial(set_listener_passwords, order=request)
                 )
-            # Also apply the statement to a cluster-wide user of the same name, which may have been
-            # created before the listener's own user.
+            # The node-local accounts from `server start` are handled above. Apply the rest of the
+            # statement to the cluster-wide accounts, including any that share a name with a
+            # node-local account.
             others = {
                 key
                 for key in _account_keys_in_statement(order)
@@ -403,8 +405,8 @@ class SqlAdministration:
         return encode_password_verifiers(made)
 
     def _stored_account_copies(self, user: AccountPassword) -> list[User]:
-        """Return all stored copies of the account. Several listeners may each own a different
-        copy.
+        """Return every stored record of this account: the cluster-wide record, and the separate
+        record on each node where `server start` created an account of the same name.
         """
         key = account_key(user.user or "", user.host)
         own = (
@@ -416,10 +418,11 @@ class SqlAdministration:
     async def _find_user_with_password(
         self, stored: Iterable[User], user: AccountPassword, *, native: bool
     ) -> User | None:
-        """Return the stored user that already has this password, or None.
+        """For ALTER USER ... RETAIN CURRENT PASSWORD, return the stored account record that already
+        has the new password, or None.
 
-        If there is such a user, the statement is a repetition, and must not replace the retained
-        password with the new password.
+        A match means that the statement is being repeated. The repeat must not overwrite the
+        retained old password with the new one.
         """
         for each in stored:
             if bool(each.native_verifier) == native and await self._runner(

@@ -43,10 +43,11 @@ class _BacklogRequest:
 
 
 class BacklogMeter:
-    """Looks up members' backlogs in the log. `channels` returns the channels that this node serves.
+    """Measures how many bytes and seconds of binary log a lagging node still has to apply, given
+    its Raft log index. `channels` returns this node's replication channels.
 
-    A read from a stalled disk cannot be cancelled, so the task `run` does the reading, and callers
-    only wait for the result with a timeout.
+    A read from a stalled disk cannot be cancelled, so the background task `run` does the reading,
+    and callers only wait for the result with a timeout.
     """
 
     def __init__(
@@ -62,7 +63,9 @@ class BacklogMeter:
         self._ask, self._asked = trio.open_memory_channel[_BacklogRequest](0)
 
     async def run(self) -> None:
-        """Serve backlog lookups one at a time, until cancelled."""
+        """Process the queued requests to measure how much binary log follows a Raft log index, one
+        at a time, until cancelled.
+        """
         async for lookup in self._asked:
             lookup.found = await self._read(lookup.indexes)
             lookup.done.set()

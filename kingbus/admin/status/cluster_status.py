@@ -88,10 +88,11 @@ class MemberAnswer(replies.Data):
 
 
 class ClusterStatus:
-    """Collects the status reports of all members.
+    """Builds the cluster-wide status by asking every node for a report about itself and its
+    connected replicas.
 
-    `channels` returns the channels that this node serves, by name. `seen` returns the replicas that
-    any member has seen.
+    `channels` returns this node's replication channels by name. `seen` returns the replicas that
+    have connected to any node, including those that are now disconnected.
     """
 
     TAG = "members"
@@ -116,7 +117,9 @@ class ClusterStatus:
         self._seen = seen
         self._started = time.time()
         self._ends: dict[int, tuple[float, str]] = {}
-        """When each member reported that it exits, and why."""
+        """For each cluster member that has reported that its process is exiting, by member id: the
+        time of the report and the reason.
+        """
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
@@ -206,7 +209,9 @@ class ClusterStatus:
         answers: Mapping[int, "MemberAnswer | str"],
         asked_at: float,
     ) -> None:
-        """Fill in how far each member was behind the most advanced member when it answered."""
+        """Set `behind_bytes` and `behind_seconds` in each node's status: how much binary log the
+        node had yet to apply, compared with the most up-to-date node.
+        """
         reports = {
             schema.member_id_text(member_id): (each.applied, each.waiting_seconds)
             for member_id, each in answers.items()
@@ -236,8 +241,9 @@ class ClusterStatus:
                 member.behind_seconds = int(waiting)
 
     async def replica_addresses(self, channel: str) -> list[str]:
-        """Return the addresses that a channel's replicas report on all members, except filtered
-        replicas.
+        """Return the host:port addresses that one channel's connected replicas have registered at
+        any node, as possible failover candidates. Replicas that receive only some tables are
+        omitted.
         """
         served = self._channels().get(channel)
         choice = served.relay.state.choice if served is not None else None

@@ -42,9 +42,11 @@ AdminPortProber = Callable[[Sequence[ClusterMemberData]], dict[str, AdminPortPro
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthCheckResult:
-    """The result of one health check of the cluster.
+    """The result of one health check of the cluster: the collected status data (`report`), the
+    problems found in it (`findings`), and the overall verdict.
 
-    In `report`, `node` has only the name, and `server` and `channels` are empty.
+    Unlike the report of `kingbus status`, this report has only the name under `node`, and nothing
+    under `server` and `channels`.
     """
 
     report: Report
@@ -131,8 +133,9 @@ class ClusterHealthChecker:
         def judge() -> HealthCheckResult:
             status = cast("ClusterStatusData", answers.model_dump(by_alias=True))
             report: Report = {
-                # Leave `node`, `server` and `channels` almost empty, because the health checks read
-                # them only if `cluster_status` is missing.
+                # The report keys `node`, `server` and `channels` describe a single node. Leave them
+                # almost empty, because the health checks use them only as a fallback for a missing
+                # `cluster_status`.
                 "node": cast("NodeStatusData", {"name": self._name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],

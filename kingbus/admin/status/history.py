@@ -105,7 +105,9 @@ class ThroughputHistory:
         self._channels = channels
         self._samples = Samples()
         self._ends: dict[int, tuple[int, int]] = {}
-        """The file and position at which each channel ended at the last sample."""
+        """For each channel number, the (binlog file sequence number, end position) at the previous
+        sample. The growth since then gives the throughput.
+        """
         self._fetched_step = 0
 
     async def run(self, stop: trio.Event) -> None:

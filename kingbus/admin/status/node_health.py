@@ -1,4 +1,6 @@
-"""What the parts of a running node report about their condition."""
+"""The callbacks through which the admin API reads a running node's health: its problems,
+certificates, disk state and resource usage.
+"""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -21,7 +23,9 @@ class NodeHealth:
     measures: Callable[[], MeasuresData | None] = lambda: None
     """Returns the measurements of this node's machine."""
     copying: Callable[[], CopyData | None] = lambda: None
-    """Returns the progress of copying a peer's files, or None if no copy is running."""
+    """A function that returns the progress of catching up by copying another node's data files, or
+    None if this node is not doing so.
+    """
     attempts: Callable[[], Iterable[Attempt]] = tuple
     """A function that returns the recent attempts of replicas to log in to this node, both accepted
     and refused.

@@ -14,8 +14,9 @@ from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.addresses import Url
 
 AdminApiAuthState: TypeAlias = Literal["open", "protected", "hidden"]
-"""Whether a member's admin API requires credentials. `hidden` means that it listens on the loopback
-interface of another machine, as an API without `auth` does.
+"""Whether another node's admin API accepts anonymous requests (`open`) or requires credentials
+(`protected`). `hidden` means that the API cannot be tested because it listens only on that
+machine's loopback interface, which is the default without authentication.
 """
 
 PROBE_SECONDS_MAX: Final = 2.0

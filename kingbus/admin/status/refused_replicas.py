@@ -1,5 +1,5 @@
-"""Pure code that decides which refused logins of replicas still matter, from the attempts at all
-members.
+"""Pure code that turns the recent login attempts of replicas at all nodes into warnings about
+replicas that still cannot log in.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,8 +15,8 @@ REFUSAL_RELEVANT_SECONDS: Final = 300.0
 minute.
 """
 LAST_SEEN_TOLERANCE_SECONDS: Final = 15.0
-"""A tolerance for the time at which a replica was last seen, which may be up to this much later
-than its real disconnect.
+"""The time at which a replica was last seen can be up to this much later than its real disconnect.
+This margin is allowed when deciding whether a refused login explains the replica's absence.
 """
 ADDRESSES_IN_MESSAGE_MAX: Final = 5
 
@@ -27,11 +27,12 @@ def refused_login_problems(
     *,
     has_replicas: bool,
 ) -> dict[str, Problem]:
-    """Return a problem for each member that refuses replicas' logins. `attempts` is keyed by member
-    too.
+    """Return a health problem for each node that has refused replicas' logins, keyed by node name
+    like `attempts`.
 
-    A refusal is resolved once a replica from that address attaches to any member. MySQL 9 gives up
-    after ten attempts, so an old refusal counts as long as it explains why a replica is `away`.
+    A refusal no longer counts once a replica from that address has connected to any node. An old
+    refusal keeps counting while it explains why a replica in `away` is disconnected, because MySQL
+    9 stops retrying after ten attempts.
     """
     attached_ago: dict[str, float] = {}
     for at_member in attempts.values():
@@ -40,8 +41,9 @@ def refused_login_problems(
                 attached_ago[address] = min(ago, attached_ago.get(address, ago))
     longest_last = sorted(away, key=lambda each: each.seen_seconds_ago)
     away_for = {each.host: each.seen_seconds_ago for each in longest_last}
-    # If no replica is connected, let any absent replica explain a refused login, because a replica
-    # with a `report_host` is not known by its IP address.
+    # A replica that sets `report_host` is recorded under that name, so it cannot be matched to the
+    # IP address of a refused login. If no replica at all is connected, assume that any disconnected
+    # replica may be the refused one.
     any_away_for = 0.0 if has_replicas else max(away_for.values(), default=0.0)
 
     def matters(attempt: Attempt) -> bool:

@@ -141,11 +141,12 @@ def _database_filter_sql(column: str, databases: Collection[NamePattern]) -> str
 
 
 async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatterns) -> bool:
-    """Return whether the account may read all of these tables. It cannot see the foreign keys of
-    others.
+    """Return whether the source account of `link` has SELECT on every table that `patterns`
+    include. Otherwise the check for cascading foreign keys is incomplete, because
+    information_schema hides unreadable tables.
 
-    A whole database is tested with a table that does not exist, because only an account that may
-    read the whole database gets the error for a missing table.
+    A pattern for a whole database is tested by selecting from a table that does not exist. Only an
+    account that may read the whole database gets "no such table" instead of "access denied".
     """
     for pattern in patterns.inclusions:
         db, table = pattern.db.literal, pattern.table.literal

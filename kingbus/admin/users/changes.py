@@ -131,7 +131,9 @@ def _are_users_dropped(applied: AppliedState, body: Any) -> bool:
 
 
 class UserRecords:
-    """The leader's operations that store users in the log."""
+    """The operations with which the leader validates changes to user accounts and writes them to
+    the Raft log.
+    """
 
     def __init__(self, *, node: RaftDriver, relays: Relays, keys: KeyDistribution) -> None:
         self._keys = keys
@@ -202,13 +204,17 @@ class UserRecords:
 
     @LeaderCall("POST", LEGACY_STORE_USER_PATH)
     async def store_new(self, body: object) -> str:
-        """Create a user for a member of 0.2.0, which sends a `User` instead of a `ChangeUsers`."""
+        """Create a user on behalf of a node that runs kingbus 0.2.0. That version sends a protobuf
+        `User` instead of a `ChangeUsers` request.
+        """
         await self.change_users(build_change_users_request(unpacked(body, User()), is_new=True))
         return ""
 
     @LeaderCall("PUT", LEGACY_STORE_USER_PATH)
     async def store_changed(self, body: object) -> str:
-        """Change an existing user for a member of 0.2.0; see `store_new`."""
+        """Change an existing user on behalf of a node that runs kingbus 0.2.0. That version sends a
+        protobuf `User` instead of a `ChangeUsers` request.
+        """
         await self.change_users(build_change_users_request(unpacked(body, User()), is_new=False))
         return ""
 
@@ -220,8 +226,8 @@ def no_such_user_error(name: str) -> NotFoundError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ResolvedAccount:
-    """The account that a request names. It may exist as a cluster user, as a listener's own user,
-    or as both.
+    """The account that an admin request refers to. It may exist as a cluster-wide user, as a
+    node-local user that `kingbus server start` created, or as both.
     """
 
     name: str
@@ -231,10 +237,11 @@ class _ResolvedAccount:
 
 
 class UserOperations:
-    """The routes for users, which run on the node that received the request.
+    """The admin API routes that list, create, change and drop user accounts. They run on the node
+    that received the request, and forward changes to the leader.
 
-    `states` returns the state of each channel by name. `slips` tests a user's options in a channel,
-    and returns warnings.
+    `states` returns the state of each replication channel by name. `slips` tests a user's
+    `--tables` and `--queries-as` options, and returns warnings about likely mistakes.
     """
 
     TAG = "users"
@@ -286,8 +293,8 @@ class UserOperations:
         captured = await self._build_capture_fields(request, request.name, User())
         password = request.password or secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
         right = right_required_for_role(Role[request.role.upper()])
-        # Store the unsalted digests only for the replication role, because only replicas depend on
-        # the logins that need them.
+        # Store the weaker, unsalted password digests only for the replication role. Replicas need
+        # them for `mysql_native_password` and for logins without TLS; other roles do not.
         user = await _user_with_password(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
         await self._send_change_to_leader(
@@ -335,8 +342,9 @@ class UserOperations:
             password = secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
         user = User(name=account.name)
         if password:
-            # With a new role, store the password as for a new account. Otherwise keep the format of
-            # the old password.
+            # Decide whether to store the new password for `mysql_native_password` too. Accounts
+            # from `server start` always need that. Otherwise it depends on whether the new role is
+            # `replication`, or, without a new role, on how the old password was stored.
             native = account.is_own or (
                 REPLICATION in rights if rights else allows_native_password(stored)
             )
@@ -414,7 +422,9 @@ class UserOperations:
         return any((each.name, each.role) == (name, str(Role.ADMIN)) for each in self.all())
 
     def _list_listener_users(self) -> Iterable[replies.UserData]:
-        """Yield the users with which listeners were started."""
+        """Yield the node-local accounts that `kingbus server start` created, each with the names of
+        the nodes that accept it.
+        """
         nodes: dict[tuple[str, str, Role], list[str]] = defaultdict(list)
         for channel, state in self._states().items():
             for member in self._node.cluster:

@@ -30,8 +30,8 @@ cluster's state.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedUserChange:
-    """The result of planning: the changes to propose, or None if there are none, and the keys of
-    skipped users.
+    """The effect of a request to create, change or drop users: the changes to write to the Raft log
+    (None if there are none), and the accounts that were skipped, as with IF EXISTS.
     """
 
     changes: UserChanges | None
@@ -108,7 +108,9 @@ def _plan_user_creation(
     if taken and not order.lenient:
         name, _, host = taken[0].partition("\0")
         arguments = format_shell_arguments(name, host=host, new_password=True)
-        # Suggest `user set` only if the requester could change the existing account.
+        # The account already exists. Suggest `kingbus user set` in the error only if that command
+        # would work: not for a request limited to one channel, and not for a recovery's temporary
+        # user.
         is_settable = not order.within and (
             taken[0] in owned or not state.users[taken[0]].HasField("end")
         )
@@ -139,8 +141,9 @@ def _apply_change_to_user(
         changed = apply_capture_options(changed, order)
         if user.discard:
             changed.ClearField("retained")
-        # If the stored verifier has the same random salt, an earlier attempt of the same request
-        # set it, and the retained password must stay.
+        # For RETAIN CURRENT PASSWORD, keep the current password as the secondary one. Skip this if
+        # the stored hash already equals the new hash, because the request is then a retry and would
+        # overwrite the retained password.
         if user.retain and b64encode(stored.sha2_verifier).decode() != user.sha2:
             changed.retained.CopyFrom(_copy_password_fields(stored))
         return _set_password_verifiers(changed, user) if user.sha2 else changed
@@ -216,9 +219,10 @@ def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
 def remove_listener_users(
     servers: Mapping[int, ServerConfig], names: Collection[str]
 ) -> list[ServerConfig]:
-    """Remove these users from the listeners that own them, and return the changed configurations.
+    """Remove the named node-local accounts, which `kingbus server start` created, from the nodes'
+    port configurations. Return the configurations that changed.
 
-    Raises ConflictError for the user with which a listener was most recently started.
+    Raises ConflictError for the account of a port's most recent `server start`.
     """
     for server in servers.values():
         if server.users and server.users[0].name in names:
@@ -234,8 +238,8 @@ def remove_listener_users(
 def set_listener_passwords(
     servers: Mapping[int, ServerConfig], order: schema.ChangeUsers
 ) -> list[ServerConfig]:
-    """Set the new passwords in the listeners that own these users, and return the changed
-    configurations.
+    """Apply new passwords to the node-local accounts that `kingbus server start` created, and
+    return the nodes' port configurations that changed.
     """
     given = {user.key: user for user in order.users}
     return _edit_listener_users(
@@ -252,8 +256,8 @@ def set_listener_passwords(
 def _edit_listener_users(
     servers: Mapping[int, ServerConfig], change: Callable[[Sequence[User]], Sequence[User]]
 ) -> list[ServerConfig]:
-    """Apply `change` to each listener's own users, and return the configurations that have
-    changed.
+    """Apply `change` to the list of node-local accounts (from `kingbus server start`) in each
+    node's port configuration, and return copies of the configurations that changed.
     """
     changed: list[ServerConfig] = []
     for server in servers.values():

@@ -35,8 +35,9 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.texts import and_more_suffix, counted
 
 FIRST_EVENTS_BYTES_MAX: Final = 17 << 20
-"""The limit for the size of a file's first events. The relay accepts no GTID list that needs more
-than one packet.
+"""The maximum number of bytes read at the start of a binlog file to find its FORMAT_DESCRIPTION and
+PREVIOUS_GTIDS events. It is just above 16 MiB, because the relay accepts no GTID list that needs
+more than one MySQL packet.
 """
 ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The maximum memory that decompressing a zstd file may use. The zstd program has the same
@@ -73,8 +74,8 @@ class FileHead:
     event.
     """
     position: Position | None
-    """The GTIDs of `listed` as a MariaDB position, because a set does not show which transaction
-    came last.
+    """For a MariaDB file, the last GTID of each replication domain before the file. It is kept
+    besides the GTID set, because a set does not show which transaction came last.
     """
 
 

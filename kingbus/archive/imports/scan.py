@@ -1,7 +1,8 @@
-"""Reads one binlog file that is to be imported, and applies all the checks of the receiver.
+"""Reads one binlog file for `kingbus archive import`, and checks its events in the same way as
+events that arrive from a live source.
 
-This module collects what a single file shows by itself. It must not depend on the files before or
-after that file.
+This module collects the facts that a single file shows, such as its GTIDs and its end position. It
+must not depend on the files before or after that file.
 """
 
 from collections import Counter
@@ -49,8 +50,8 @@ class Scan:
     event.
     """
     own_uuids: Counter[bytes] = field(default_factory=Counter)
-    """Transaction counts by GTID UUID, sampled from the transactions that have the file's own
-    server id.
+    """A sample of the transactions that the file's own server originated, counted by the UUID in
+    their GTIDs. The import takes the most common UUID as that server's `server_uuid`.
     """
 
     @property

@@ -223,8 +223,11 @@ def _assign_server_names(scans: Sequence[Scan]) -> None:
 
 
 def differences(executed: GtidSet, head: FileHead) -> tuple[GtidSet, GtidSet]:
-    """Return two GTID sets: the GTIDs that only the file's first events list, and those that only
-    `executed` has.
+    """Compare a binlog file's PREVIOUS_GTIDS or GTID_LIST with `executed`, the GTID set at the end
+    of the preceding files.
+
+    Return the GTIDs that only the file lists, and the GTIDs that only `executed` has. Both sets are
+    empty if the file directly continues the preceding files.
     """
     if head.position is not None:
         # MariaDB lists only the last sequence number of each server, and omits deleted domains.

@@ -113,10 +113,11 @@ class ImportWriter:
         return ImportResult(executed=executed, source=source, added=added)
 
     def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
-        """Return the first file's ordinal, and the executed GTID set and the origin that precede
-        that file.
+        """Determine where the imported binlog files fit into the archive.
 
-        Raises ImportRefusedError if the files do not continue the existing archive.
+        Return the first file's sequence number, the GTID set executed before that file, and the
+        metadata about the source and the earlier file names. Raises ImportRefusedError if the files
+        do not continue the files that the archive already has.
         """
         first, purged = scans[0], _find_unlogged_gtids(scans[-1], purged)
         if not self._held:
@@ -232,10 +233,11 @@ class ImportWriter:
 
 
 def _find_unlogged_gtids(last: Scan, purged: GtidSet) -> GtidSet:
-    """Return the GTIDs of `purged` that no binlog file lists or contains.
+    """Return the GTIDs of the --gtid-purged option (`purged`) that no imported binlog file lists or
+    contains.
 
-    Raises ImportRefusedError if `purged` reaches beyond the files, as a server's current
-    `gtid_purged` may, because that would hide a gap.
+    Raises ImportRefusedError if `purged` includes transactions after the last file, as a server's
+    current `gtid_purged` may, because that would hide a gap.
     """
     logged = last.head.listed.union(last.gtids)
     ends = {(uuid, tag): end for uuid, tag, _, end in logged.runs()}

@@ -40,7 +40,9 @@ class ToVerify(NamedTuple):
     files: Sequence[tuple[str, int]]
     faults: list[tuple[str, str]]
     gaps: Sequence[tuple[str, str]]
-    """The accepted gaps, each as the name of the following file and the missing GTID set."""
+    """The missing transactions that an operator accepted with `kingbus source accept-gap`, each as
+    (name of the binlog file after the gap, missing GTID set).
+    """
 
 
 class Verification(TypedDict):
@@ -53,7 +55,9 @@ class Verification(TypedDict):
 
 
 class Archive(Protocol):
-    """An archive that can be checked. Both methods raise KingbusErrors."""
+    """The interface through which `kingbus archive verify` lists and checks archived binlog files,
+    either through a node or directly in the storage. Both methods may raise KingbusError.
+    """
 
     def files(self) -> ToVerify: ...
 

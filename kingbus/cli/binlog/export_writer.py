@@ -39,7 +39,8 @@ class ExportableFile:
     """A binlog file that can be exported. `size` is the number of stored bytes, and `previous` is
     the GTID set before the file.
 
-    `previous` includes `missing_before`, the GTIDs of any accepted gap just before the file.
+    `missing_before` holds the transactions just before the file that the relay never received, and
+    whose loss an operator accepted with `kingbus source accept-gap`. `previous` includes them.
     """
 
     name: str

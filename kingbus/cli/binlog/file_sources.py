@@ -132,7 +132,9 @@ class DirectoryFiles:
 
     @property
     def log(self) -> "ChannelLog":
-        """The channel's log. Only one `trio.run` may use it at a time."""
+        """The stored binlog of the selected replication channel. Only one `trio.run` event loop may
+        use the object at a time.
+        """
         return self._relay
 
     def files(self) -> list[ExportableFile]:

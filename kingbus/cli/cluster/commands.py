@@ -38,7 +38,9 @@ ahead. A loaded cluster applies this many entries in a second or two.
 
 
 class NodesDifferError(KingbusError):
-    """A scrub has found that the nodes' logs or relay states differ."""
+    """`kingbus cluster scrub` has found that the nodes' Raft logs, or the states built from those
+    logs, differ.
+    """
 
     hint = (
         "A running node repairs damage by itself, so scrub again. If one still differs, "
@@ -47,7 +49,9 @@ class NodesDifferError(KingbusError):
 
 
 class NotComparedError(KingbusError):
-    """A node did not answer, so it could not be compared."""
+    """`kingbus cluster scrub` could not compare all nodes, for example because a node did not
+    answer.
+    """
 
 
 class IndexGoneError(NotComparedError):
@@ -233,8 +237,9 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
         try:
             found = all_nodes.fetch_state_hashes(index)
         except NotComparedError as error:
-            # If a node had passed the index, look further ahead. If the index was never reached,
-            # the load has ended, so stop looking ahead.
+            # If a node had already applied entries beyond the chosen Raft index, choose an index
+            # further ahead next time. If the nodes never reached the index, the write load has
+            # ended, so compare at the current index.
             lead = (
                 min(2 * lead + 1, COMPARED_INDEX_LEAD_MAX)
                 if isinstance(error, IndexGoneError)

@@ -63,8 +63,8 @@ def upgrade_check(
 
     members, warnings = _fetch_member_states(admin, token_file)
     if len({each.applied for each in members} - {None}) > 1:
-        # Sample twice to find the members that lag in time, because older members report only their
-        # applied index.
+        # The members' applied Raft indexes differ. Sample again after a pause to find the members
+        # that really lag, because older kingbus versions do not report their lag in seconds.
         time.sleep(CAUGHT_UP_LAG_SECONDS)
         members = compared(members, _fetch_member_states(admin, token_file)[0])
     has_leader = any(each.role == "leader" for each in members)
@@ -113,8 +113,8 @@ def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[Me
             Member(
                 name=member["name"],
                 role="leader" if member["isLeader"] else role,
-                # Prefer the member's own report, because the log records a restarted member's
-                # version a moment later.
+                # Prefer the kingbus version that the member reports itself. After an upgrade, the
+                # version in the replicated member list is updated only a moment later.
                 version=(status.get("version") if status else None) or member["version"],
                 log_version=status.get("log_version") if status else None,
                 applied=applied,
@@ -160,7 +160,8 @@ def _mixed_auth_warnings(
     versions = [reported.get(each["Id"]) or 0 for each in known]
     if len(known) < 2 or min(versions) >= AUTHENTICATION_VERSION:
         return []
-    # No member reports this problem until the first one is upgraded, so probe the members directly.
+    # These members are too old to report that only some of them require authentication, so test
+    # each member's URLs directly.
     warning = mixed_auth_warning(
         {
             each["name"]: probe_auth_requirement(each["adminURLs"][0], each["peerURLs"][0])
@@ -266,8 +267,8 @@ def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
 
 
 def note_of(members: Sequence[Member]) -> str:
-    """Describe the consequences of mixed log versions; return "" if all members have the same
-    version.
+    """Explain what it means for a rolling upgrade that the cluster members support different
+    versions of the Raft log format. Return "" if all members support the same version.
     """
     versions = {each.log_version for each in members if each.log_version}
     if len(versions) < 2:

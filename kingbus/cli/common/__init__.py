@@ -1,15 +1,14 @@
-"""What all commands share.
-
+"""Holds the code that the `kingbus` commands share: options, output, and the connection to a node.
 | module | contains |
 |---|---|
 | `options`, `option_values`, `server_url` | the shared options, and the parsers of their values |
-| `selection` | the options that choose transactions, and their summary |
-| `errors`, `output`, `progress_bar` | usage errors, and what commands print |
-| `help_sections` | the sections of commands and options in `--help` |
-| `work_left` | the steps that a command leaves to the operator |
-| `descriptions` | the state of a source, a listener and an archive in words |
-| `connection`, `member_client` | clients of the admin API; a login's asks the next member |
-| `any_member` | for a failover, which also moves to another member after --admin |
+| `selection` | the options that select transactions, and a summary of the selection |
+| `errors`, `output`, `progress_bar` | usage errors, tables, JSON output and progress bars |
+| `help_sections` | the grouping of commands and options in `--help` |
+| `work_left` | the follow-up steps that a command prints for the operator |
+| `descriptions` | readable status fields of a source, a listener and an archive |
+| `connection`, `member_client` | admin API clients, which can fall back to another member |
+| `any_member` | a connection for long-running commands that switches members even with --admin |
 | `logins`, `trust` | the stored logins, and how a node's certificate is verified |
-| `cluster_identity` | what tells the login's cluster from another |
+| `cluster_identity` | the check that a node belongs to the expected cluster |
 """

@@ -34,17 +34,16 @@ def client(
     is_public: bool = False,
     asks_others: bool = True,
 ) -> "AdminClient":
-    """Create a client for the admin API. Raises UsageError for an invalid URL, token or certificate
-    file.
-
-    `hint` is shown if no node answers and the URL is not from --admin. `via` is the admin URL of
-    the node whose member list supplied `admin`. The login of `via` is then used, and the node at
-    `admin` must belong to the same cluster, the `announcer`, which is looked up unless it is given.
-
-    `key_files` may contain the cluster key, from which the cluster's CA is derived. With
-    `is_public` the node's certificate is not verified, so no token may be sent. Without --admin,
-    another member of the stored login is asked if the node is down; commands about one specific
-    node set `asks_others` to False.
+    """Create a client for the admin API at the URL `admin`. Raises UsageError for an invalid URL,
+    token or certificate file.
+    * `hint` is shown if no node answers and the URL did not come from --admin.
+    * `via` is the admin URL of the node whose member list supplied `admin`. The stored login of
+      `via` is then used, and the node at `admin` must belong to the same cluster. `announcer`
+      identifies that cluster, and is looked up if omitted.
+    * `key_files` may contain the cluster key, from which the cluster's CA is derived.
+    * With `is_public` the node's certificate is not verified, so no token may be sent.
+    * Without --admin, the client falls back to another member of the stored login if the node is
+      down. Commands about one specific node set `asks_others` to False.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient
     from kingbus.cli.common.member_client import MemberClient
@@ -100,15 +99,16 @@ def client(
         admin,
         login=login,
         others=others if asks_others else (),
-        learns=not has_ca_option(),  # --ca may trust nodes that the login does not
+        # Do not update the stored login under --ca, which may trust nodes that the login does not.
+        learns=not has_ca_option(),
         is_proved_by_tls=is_own,
         **options,
     )
 
 
 def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login) -> bool:
-    """Return whether the URL or the token comes from the stored login. Otherwise the node may
-    belong to any cluster.
+    """Return whether the command's admin URL or token comes from the login that `kingbus login`
+    stored. Only then must the node be verified as a member of that login's cluster.
     """
     return isinstance(admin, AnyUrl) or (token_file is None and bool(login.token))
 

@@ -44,13 +44,14 @@ def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
 
 
 class MemberClient(AdminClient):
-    """Sends requests to the member at `url`, or to one of `others` while that member is down or
-    catching up.
+    """An admin API client that sends requests to the cluster member at `url`, and falls back to the
+    URLs in `others` while that member is down or catching up.
 
-    A node must prove that it belongs to the login's cluster. If the user chose `url`, it is enough
-    that the node is not known to belong to another cluster; this exception does not apply if the
-    URL `is_announced` by a member. `is_proved_by_tls` means that only the cluster's own CA is
-    trusted, so that TLS is proof of membership.
+    Before credentials are sent, a node must prove that it belongs to the cluster of the stored
+    login. For a `url` that the user chose, it is enough that the node is not known to belong to
+    another cluster. That exception does not apply if the URL came from a member list
+    (`is_announced`). `is_proved_by_tls` means that only the cluster's own CA is trusted, so that
+    TLS proves membership.
     """
 
     def __init__(
@@ -70,8 +71,9 @@ class MemberClient(AdminClient):
         self._is_announced = is_announced
         self._is_proved_by_tls = is_proved_by_tls
         self._identity: ClusterIdentity | None = None
-        """The identity that the current node reported; None if the stored login must not be updated
-        from that node.
+        """The cluster identity (random id and CA fingerprint) that the current node reported. None
+        if the stored login must not be updated from that node, for example because the node is
+        catching up.
         """
         self._first = self.url
         self._urls = [self.url, *others]
@@ -120,8 +122,9 @@ class MemberClient(AdminClient):
                 self._is_greeted = False
                 tries_left -= 1
                 may_repeat = (
-                    # The request was not sent: the node was replaced by an untrusted one after it
-                    # was verified.
+                    # The TLS handshake failed, so the request was never sent and is safe to repeat.
+                    # This happens if an untrusted server has replaced the node since the node was
+                    # verified.
                     isinstance(error, UntrustedError)
                     or not error.was_sent
                     # A request that is too slow on one member would be too slow on all.

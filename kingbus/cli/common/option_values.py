@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object], int]:
     """Adapt a parser of the configuration file or the API to typer's `parser`."""
 
-    def number(value: object) -> int:  # --help shows this name
+    # typer shows this function's name as the option's value type in --help.
+    def number(value: object) -> int:
         try:
             return parse(value)
         except ValueError as error:

@@ -131,9 +131,10 @@ def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = 
             from kingbus.storage.layout import KEY_FILE
 
             secret = ClusterSecret.load(file)
-            # A cluster-key-file may begin with the next key, so trust all its keys. A node's own
-            # key file begins with the current key; its former keys may have leaked, so do not trust
-            # them.
+            # Each cluster key yields a CA. During a key rotation, an operator's cluster-key-file
+            # may list the next key first, so trust all its keys. The key file in a node's data
+            # directory lists the current key first; its former keys may have leaked, so do not
+            # trust them.
             others = secret.others if file.name != KEY_FILE else ()
             text = "".join(all_generations_pem(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"

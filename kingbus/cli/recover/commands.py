@@ -203,9 +203,9 @@ def plan(
             and named is None
             and find_missing_gtids(status.executed, left_out) != left_out
         ):
-            # Account for transactions that the server has already skipped. That happens if the
-            # operator runs `recover plan` after `recover run`, as the warnings of `recover run`
-            # advise.
+            # An earlier `kingbus recover run` may already have replaced some of the --without
+            # transactions by empty transactions on this server. Account for those, because the
+            # warnings of `recover run` advise running `recover plan` afterwards.
             noted = recorded_skipped_gtids(
                 status, plan_with({**body, "without": [], "search": False})
             )

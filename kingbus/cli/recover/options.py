@@ -167,8 +167,8 @@ class OmittedTransactions:
         from kingbus.procedures.mistakes.selection import Selection, select
         from kingbus.search.question import transactions
 
-        # If the relay has received the end point, the search need not reach the source, because
-        # later transactions are not applied.
+        # If the relay has already received the recovery's last transaction, the search need not
+        # check the source for newer transactions, because the recovery will not apply those.
         last = transactions(end.get("before") or end.get("after") or "")
         received = GtidSet.parse(api.get_binlog_server_status(channel=channel)["executed_gtid_set"])
         selection = Selection(

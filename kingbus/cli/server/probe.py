@@ -26,7 +26,9 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.wire.driver import Parts, PasswordGuardConnection, enable_connection_tls
 
 RETRY_SECONDS: Final = 0.2
-"""The pause before another dump from a node that has not received the transaction yet."""
+"""The pause before `kingbus server check` requests the newest transaction again from a node that
+has not received that transaction yet.
+"""
 _PASS_THROUGH_QUERY: Final = "SELECT DATABASE()"
 """A query that tests the `--queries-as` account, because the relay passes it on to the source
 instead of answering it.
@@ -85,8 +87,8 @@ class Probe:
         self.error: str | None = f"not finished within {seconds:g} s"
         """The reason why the probe failed or has not finished; None once it has succeeded."""
         self.unchecked: str | None = None
-        """The reason why the user's statements could not be tested, if so. This does not count as a
-        failure.
+        """The reason why forwarding the user's SQL statements to the source could not be tested, or
+        None. This does not make the listener check fail.
         """
         self.tls: str | None = None
         self.transaction: str | None = None
@@ -117,8 +119,10 @@ class Probe:
             self._test_forwarded_query()
 
     def _test_forwarded_query(self) -> None:
-        """Test whether the user's statements are answered. Only a refused account counts as a
-        failure, because the log can be read while the source is down.
+        """Send a test query that the relay forwards to the source for a user with --queries-as.
+
+        Only an access-denied error fails the check. Other errors are merely noted, because replicas
+        can read the binlog while the source is down.
         """
         self._connections = 0
         try:

@@ -242,8 +242,8 @@ def failover(
             say(f"pulling from {address}")
             show_notes(reply["notes"], channel)
         status = run_hook(hook, address) if hook else 0
-        # Wait for semi-sync protection only after the hook has run, so that applications need not
-        # wait.
+        # Wait until semi-sync protects commits on the new source only after the hook has run. The
+        # hook may redirect the applications, which should not be delayed.
         if options is not None:
             from kingbus.procedures.shared.relay import wait_for_commit_safety_record
 

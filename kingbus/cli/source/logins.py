@@ -100,7 +100,9 @@ def show_notes(notes: Iterable[str], channel: str) -> None:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that a procedure leaves the servers in order."""
+    """Turn SIGTERM into KeyboardInterrupt within the block, so that an interrupted failover or
+    rejoin runs its cleanup code, as after Ctrl-C. Does nothing outside the main thread.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -112,9 +114,10 @@ def interruptible() -> Iterator[None]:
 
 
 def run_hook(command: str, address: str) -> int:
-    """Run the hook in a shell, with the new source in its environment; returns its exit code.
+    """Run an operator's shell command, such as --hook, and return its exit code.
 
-    Its output goes to standard error, so that `--json` stays readable.
+    The command gets the new source's `address` in NEW_SOURCE_HOST and NEW_SOURCE_PORT. Its output
+    goes to standard error, so that the output of `--json` stays parsable.
     """
     import subprocess
 

@@ -159,10 +159,11 @@ def semi_sync(
 
 @contextmanager
 def working(channel: str) -> Iterator[ExitStack]:
-    """Run a procedure with SIGTERM treated like Ctrl-C, and yield an ExitStack for its clients.
+    """Wrap a command that changes database servers: treat SIGTERM like Ctrl-C, and yield an
+    ExitStack that closes the command's API clients.
 
-    On an error, --channel is added to the commands in the hint. The command for rebuilding a server
-    is printed on a line of its own.
+    On an error, --channel is added to the commands that the error's hint suggests. If a server must
+    be rebuilt, the command for that is printed on a line of its own.
     """
     from kingbus.procedures.rejoin.errors import RebuildError
 

@@ -22,29 +22,38 @@ _log = log.get_logger("daemon")
 
 RETRY_SECONDS_MIN: Final = 10.0
 RETRY_SECONDS_MAX: Final = 600.0
-"""The longest pause between attempts: servers may lock a user after some wrong passwords."""
+"""The longest pause before a password that the source refused is tried again. Retries must be rare,
+because MySQL may lock an account after repeated failed logins.
+"""
 
 
 class StoredPassword(Protocol):
     """The operations that `ConfiguredPassword` needs on a password that is stored in the log."""
 
     def password(self) -> object | None:
-        """Return a value that changes with the stored password, or None if none is stored."""
+        """Return the password stored in the Raft log, or its hash, so that callers can detect a
+        change. Return None if no password is stored.
+        """
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` is the stored password."""
 
     async def replace(self, password: Secret) -> None:
-        """Store `password` in the log. Raises a KingbusError and changes nothing if that fails."""
+        """Replace the password in the Raft log by `password`. Raises a KingbusError, and keeps the
+        old password, if that fails.
+        """
 
     async def may_retry(self) -> bool:
-        """Return whether a password that was refused may be tried again."""
+        """Return whether it is safe to try a new password again after the server refused it,
+        without the risk of locking the account.
+        """
 
 
 class ConfiguredPassword:
-    """Tracks one configured password, and stores it in the log when it has changed.
+    """Watches one password from a file or environment variable, and writes the password to the Raft
+    log when the operator has changed it.
 
-    `name` is the password's key in the `PasswordMemory`.
+    `name` is the key under which `PasswordMemory` keeps a digest of the last value that was read.
     """
 
     def __init__(
@@ -56,10 +65,10 @@ class ConfiguredPassword:
         runner: Runner,
         counts_first: bool = False,
     ) -> None:
-        """Create the tracker for one password.
+        """Create the tracker for one password from a file or environment variable.
 
-        With `counts_first`, the password overrides the log even if the node remembers no earlier
-        value of the password.
+        Normally that password replaces the password in the Raft log only after a change. With
+        `counts_first`, it also does so the first time that this node reads it.
         """
         self._name = name
         self._stored = stored
@@ -78,7 +87,9 @@ class ConfiguredPassword:
         self._backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
 
     def give(self, password: Secret | None, origin: str) -> None:
-        """Set the configured password. `origin` names the file or variable that it came from."""
+        """Set the password that was just read from the configuration. `origin` is the name of the
+        file or environment variable that contained the password.
+        """
         if password != self._given:
             self._given, self._compared = password, None
             self._differs = self._is_due = False
@@ -88,7 +99,9 @@ class ConfiguredPassword:
         self._backoff.reset()
 
     def warning(self) -> str:
-        """Return a warning if the log has a different password, or else an empty string."""
+        """Return a warning if the configured password is not in use because the Raft log holds a
+        different password. Otherwise return an empty string.
+        """
         if not self._differs:
             return ""
         if self._refusal:
@@ -100,7 +113,9 @@ class ConfiguredPassword:
         )
 
     async def step(self) -> None:
-        """Compare the configured password with the log, and store it there if it has changed."""
+        """Write the configured password to the Raft log if it has changed since this node last read
+        it, and differs from the password in the log.
+        """
         async with self._lock:
             await self._compare_and_store()
 
@@ -125,8 +140,8 @@ class ConfiguredPassword:
             self._refusal, known = error.explain(), self._refusal
             self._is_refused = status_of(error) != UnavailableError.status
             if not self._is_refused:
-                # The failure is temporary, such as a missing leader, so leave the retry to the next
-                # call.
+                # Storing the password failed for a temporary reason, such as a missing Raft leader.
+                # The next call retries without a delay.
                 return
             if self._refusal != known:
                 _log.warning(self.warning())
@@ -136,20 +151,24 @@ class ConfiguredPassword:
             _log.info("a changed password was stored in the log", origin=self._origin)
 
     async def _compare_with_stored(self, given: Secret, stored: object) -> None:
-        """Decide whether the configured password has to replace the stored password.
+        """Decide whether the password from the configuration has to replace the password in the
+        Raft log.
 
-        If not, the configured password is recorded in the `PasswordMemory` as already seen.
+        If not, record the configured password's digest in `PasswordMemory`, so that a later change
+        of the password can be detected.
         """
         is_first = self._compared is None
         differs = not await self._stored.matches(given)
         held = await self._runner(self._memory.held, self._name, given) if is_first else None
-        # Only the first comparison can lead to a replacement. If the log's password changes while
-        # the node runs, the log has the newer password.
+        # The configured password may replace the stored password only right after it was read. If
+        # the two differ later, somebody has changed the password in the Raft log, and that change
+        # must not be undone.
         is_due = differs and is_first and (self._counts_first if held is None else not held)
         if not is_due and not held:
             await self._runner(self._memory.keep, self._name, given)
         if given is not self._given:
-            # Discard the result, because the configured password changed during the comparison.
+            # Discard the comparison's result, because the password file was reloaded while the
+            # comparison ran.
             return
         self._compared, self._differs, self._is_due, self._refusal = stored, differs, is_due, ""
         if warning := self.warning():

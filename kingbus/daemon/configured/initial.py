@@ -55,7 +55,9 @@ class ChannelSettings:
     server_password: Secret | None = None
     server_password_in: str = ""
     arguments_win: bool = False
-    """Whether these settings override the log, because they are command-line arguments."""
+    """Whether these settings override the settings stored in the Raft log. That is the case for the
+    command-line arguments of a standalone node.
+    """
 
 
 def channel_settings(options: Options, name: str) -> ChannelSettings:
@@ -124,7 +126,9 @@ class SourcePassword:
         self._operations = operations
 
     def password(self) -> Secret | None:
-        """Return the stored password, or None if the log's source has a different user."""
+        """Return the source server's password from the Raft log, or None if the log's source uses
+        another user than the configuration file does.
+        """
         return self._source.stored.password_of(self._user)
 
     async def matches(self, password: Secret) -> bool:
@@ -132,16 +136,17 @@ class SourcePassword:
         return self.password() == password
 
     async def replace(self, password: Secret) -> None:
-        """Store `password` in the log. Raises a KingbusError if the source refuses a login with
-        it.
+        """Have the leader test `password` at the source server and store it in the Raft log. Raises
+        a KingbusError if the source refuses the login.
         """
         body = {"channel": self._channel, "mysql_password": password.reveal()}
         await self._operations().forward("PUT", CHANGE_PASSWORD_PATH, body)
 
     async def may_retry(self) -> bool:
-        """Return whether a password that the source refused may be tried again.
+        """Return whether a password that the source server refused may be tried again.
 
-        There are no retries while the receiver runs, because failed logins could lock the user.
+        Return False while replication from the source is running, because repeated failed logins
+        could lock the account that replication uses.
         """
         try:
             reply = await self._operations().sources.receiver(self._channel)
@@ -161,7 +166,9 @@ class ListenerPassword:
         self._runner = runner
 
     def password(self) -> bytes | None:
-        """Return the password's verifier, or None if the log has no such user for this listener."""
+        """Return the stored hash of the password with which replicas log in, or None if the Raft
+        log has no such user for this node's listener.
+        """
         user = self._listener.find_listener_user(self._user)
         return user.sha2_verifier if user is not None else None
 
@@ -186,7 +193,9 @@ class ListenerPassword:
 
 
 class ConfiguredSource:
-    """Stores a channel's configured source in the log, and reports later differences."""
+    """Copies a channel's `source` settings from the configuration file into the Raft log at the
+    first start, and afterwards warns if the file and the log differ.
+    """
 
     def __init__(
         self,
@@ -197,7 +206,9 @@ class ConfiguredSource:
         source: SourceOperations,
         keys: KeyDistribution,
     ) -> None:
-        """Keep the channel's settings, its log (`relay`) and its source operations (`source`)."""
+        """Keep the channel's configured `settings`, its replicated state (`relay`), and the object
+        that writes source settings to the Raft log (`source`).
+        """
         self._settings = settings
         self._node = node
         self._relay = relay
@@ -207,9 +218,10 @@ class ConfiguredSource:
         self._difference_logged = ""
 
     async def store(self) -> None:
-        """Store the configured source once, if this node leads and the log has no source.
+        """On the leader, write the configuration file's source settings to the Raft log if the log
+        has never had a source.
 
-        A standalone node's arguments override the log.
+        A standalone node's command-line arguments also replace a source that is already stored.
         """
         configured = self._settings.source
         if not self._node.leadership.is_ready:
@@ -233,7 +245,9 @@ class ConfiguredSource:
                 _log.warning(difference)
 
     def difference(self) -> str:
-        """Return a warning if the log has a different source, or else an empty string."""
+        """Return a warning if the source settings in the configuration file differ from the
+        settings in the Raft log. Otherwise return an empty string.
+        """
         configured, stored = self._settings.source, self._relay.state.source_config
         if configured is None or stored is None or self._source.is_stored(configured, None):
             return ""
@@ -244,9 +258,10 @@ class ConfiguredSource:
 
 
 class ConfiguredChannels:
-    """Adds the named channels of the configuration file to the log.
+    """Creates, in the Raft log, the replication channels that the configuration file lists under
+    `channels`.
 
-    Each channel is added only once: a channel that an operator has removed stays removed.
+    Each channel is created only once: a channel that an operator has removed stays removed.
     """
 
     def __init__(
@@ -268,10 +283,11 @@ class ConfiguredChannels:
         self._operations = operations
 
     async def store(self) -> None:
-        """Add the configured channels that the log lacks, if this node is the leader.
+        """On the leader, create each replication channel that is in the configuration file but has
+        never been in the Raft log.
 
-        Every node also forgets the passwords of removed channels. Raises a KingbusError while any
-        member does not support channels.
+        On every node, also delete the password digests of removed channels. Raises a KingbusError
+        while any member's version does not support channels.
         """
         removed = frozenset(self._removed_channel_names)
         if removed != self._forgotten:
@@ -299,7 +315,9 @@ class ConfiguredChannels:
 
 
 def source_problems(config: Config) -> Iterator[ConfigProblem]:
-    """Yield a problem for each configured source that the leader would refuse to store."""
+    """Yield a configuration problem for each `source` section whose settings are invalid, using the
+    same checks that the leader applies before it stores a source.
+    """
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
         source = _to_stored_source_config(section, config.tls_of(section))
@@ -310,7 +328,9 @@ def source_problems(config: Config) -> Iterator[ConfigProblem]:
 def _to_stored_source_config(
     source: SourceSection | None, tls: ConfiguredTls
 ) -> SourceConfig | None:
-    """Convert a configured source to the form that the log stores, without its password."""
+    """Convert a `source` section of the configuration file to the protobuf message that the Raft
+    log stores. The password is not included.
+    """
     if source is None:
         return None
     configured = SourceConfig(
@@ -333,7 +353,9 @@ def _to_stored_source_config(
 
 
 class ConfiguredListener:
-    """Opens a channel's configured listener, and reports later differences from the log."""
+    """Opens a channel's port for replicas from the configuration file's `server` settings, and
+    warns if those settings later differ from the settings in the Raft log.
+    """
 
     def __init__(self, settings: ChannelSettings, listener: ListenerControl) -> None:
         self._settings = settings
@@ -341,10 +363,11 @@ class ConfiguredListener:
         self._is_done = False
 
     async def open(self) -> None:
-        """Open the configured listener once, if the log has no listener for this node.
+        """Open the port for replicas at the configured address, if the Raft log has no listener
+        settings for this node yet.
 
-        `listener.settle` later stores the listener in the log. Raises a KingbusError if binding
-        fails, and may then be called again.
+        `listener.settle` later writes the settings to the log. Raises a KingbusError if binding the
+        port fails, and may then be called again.
         """
         settings, stored = self._settings, self._listener.stored
         if self._is_done or settings.listen is None or settings.server_password is None:
@@ -360,7 +383,9 @@ class ConfiguredListener:
         self._is_done = True
 
     def difference(self) -> str:
-        """Return a warning if the log has a different address or user, or else an empty string."""
+        """Return a warning if the configured address or user of the port for replicas differs from
+        the settings in the Raft log. Otherwise return an empty string.
+        """
         settings, stored = self._settings, self._listener.stored
         if settings.listen is None or stored is None or not stored.started:
             return ""

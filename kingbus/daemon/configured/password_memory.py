@@ -22,7 +22,9 @@ _log = log.get_logger("daemon")
 
 _SALT_BYTES: Final = 16
 _SCRYPT_PARAMETERS: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
-"""The scrypt parameters. A digest takes 16 MiB and about 50 ms, as for a listener's users."""
+"""The scrypt cost parameters for password digests. One digest takes 16 MiB and about 50 ms, the
+same as for the passwords of replicas' accounts.
+"""
 
 
 class PasswordMemory:
@@ -74,8 +76,8 @@ class PasswordMemory:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            # Continue without the digests. No password then counts as changed, so a password that
-            # differs from the replicated one only causes a warning.
+            # Continue without the saved password digests. No password file then counts as changed,
+            # so a file that differs from the password in the Raft log only causes a warning.
             _log.warning(
                 "a file cannot be read and will be replaced", file=str(path), reason=str(error)
             )

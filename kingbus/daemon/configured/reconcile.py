@@ -1,7 +1,8 @@
-"""Repeats the steps that reconcile the configuration with the log.
+"""Runs the loop that keeps a node in sync with its configuration file and the replicated settings
+in the Raft log.
 
-The steps run after each applied change, and every second. Each step checks for itself whether it
-has anything to do.
+Each step of the loop, such as opening a listener, runs after every configuration change and every
+second. A step checks for itself whether it has anything to do.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -17,7 +18,7 @@ from kingbus.security.secrets import SecretError
 _log = log.get_logger("daemon")
 
 RECONCILE_INTERVAL_SECONDS = (
-    1.0  # The steps also run at this interval, because some changes set no event.
+    1.0  # The loop also polls at this interval, because some changes trigger no event.
 )
 
 ReconcileStep = Callable[[], Awaitable[None]]
@@ -26,11 +27,12 @@ ReconcileStep = Callable[[], Awaitable[None]]
 async def reconcile(
     steps: Mapping[str, ReconcileStep], changed: Callable[[], trio.Event], tasks: SideTasks
 ) -> None:
-    """Run the steps in order, repeatedly, until cancelled.
+    """Run `steps`, which keep the node in sync with its configuration, after every change and once
+    a second, until cancelled.
 
-    A SecretError is raised to the caller. Any other KingbusError is logged with the name of the
-    step. After an unexpected error, only the failed step backs off. `changed` returns an event that
-    is set when configuration is applied or the leader changes.
+    `changed` returns an event that is set when the replicated configuration or the Raft leader
+    changes. A SecretError is raised to the caller. Any other KingbusError is logged with the name
+    of the step. After an unexpected error, only the failed step backs off.
     """
     while True:
         next_change = changed()

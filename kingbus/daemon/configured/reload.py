@@ -22,9 +22,11 @@ _log = log.get_logger("daemon")
 
 
 class PasswordReloader:
-    """Reads the password files again while the node runs.
+    """Reloads the configured password files while the node runs, on SIGHUP or on an admin API
+    request.
 
-    `take` applies the passwords that were read, and returns a warning for each unused password.
+    The callback `take` applies the reloaded passwords, and returns a warning for each password that
+    could not be put to use.
     """
 
     def __init__(
@@ -38,7 +40,9 @@ class PasswordReloader:
         self._take = take
         self._runner = runner
         self.latest: Credentials | None = None
-        """The credentials from the last reload; None before the first."""
+        """The passwords and tokens that the last reload read from their files, or None if there has
+        been no reload yet.
+        """
 
     async def reload(self) -> Sequence[str]:
         """Read and apply all passwords again, and return a warning for each unused password.

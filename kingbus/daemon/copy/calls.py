@@ -1,11 +1,11 @@
-"""The peer methods of a copy. All may be repeated.
-
+"""Defines the RPC methods with which a lagging member downloads the data files of another member,
+the donor. All methods are safe to repeat.
 | method | request, in JSON | reply |
 |---|---|---|
-| STANDING | nothing | a `DonorStatus`, in JSON |
-| OFFER | `token`, which names the offer from then on | the encoded `Offer` |
-| READ | `token`, `name`, `offset`, `length` | QUIET or BUSY, then at most `length` bytes |
-| END | `token`; `damaged`, the index of an entry that failed its check | nothing |
+| `copy-standing` | nothing | a `DonorStatus`, in JSON |
+| `copy-offer` | `token`, which identifies this download | the encoded `Offer` (list of files) |
+| `copy-read` | `token`, `name`, `offset`, `length` | QUIET or BUSY, then at most `length` bytes |
+| `copy-end` | `token`; `damaged`, the index of a corrupt Raft entry | nothing |
 """
 
 from typing import Final
@@ -16,23 +16,28 @@ READ_FILE_METHOD: Final = "copy-read"
 END_OFFER_METHOD: Final = "copy-end"
 
 QUIET, BUSY = b"\0", b"\1"
-"""The first byte of a READ reply. BUSY means that semi-sync commits are arriving at the donor, so
-the recipient has to pause between reads.
+"""The first byte of each reply when a lagging member reads a peer's data files. BUSY means that the
+peer is handling semi-sync commits, so the reader has to pause between reads.
 """
 
 UNKNOWN_METHOD_STATUS: Final = 404
-"""The status from a member that is too old to know these methods."""
+"""The reply status from a member whose kingbus version is too old to let peers copy its data
+files.
+"""
 UNUSABLE_DONOR_STATUS: Final = 409
 EXPIRED_OFFER_STATUS: Final = 410
-"""The reply status when the donor has released the files that it offered for copying. The recipient
-may ask for a new offer.
+"""The reply status when a member no longer holds the set of data files that a peer was downloading.
+The peer may request a new set and continue.
 """
 
 READ_BYTES_MAX: Final = (1 << 20) - 4096
-"""The largest read that a donor answers: as many whole pages as fit into a reply."""
+"""The most bytes that a member returns for one read when a peer copies its data files: as many
+whole 4 KiB pages as fit into one RPC reply.
+"""
 BUSY_READ_BYTES_MAX: Final = 256 << 10
-"""The largest read that a busy donor answers. It blocks the event loop for less than a commit
-takes.
+"""The most bytes that a member returns for one read of its data files while it handles semi-sync
+commits. A read of this size blocks the event loop for less time than a commit takes.
 
-A recipient always asks for this size, so that the reads in flight leave no gaps between them.
+The downloading peer always requests this size, so that parallel reads are never cut short and leave
+no gaps.
 """

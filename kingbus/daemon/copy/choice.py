@@ -8,21 +8,29 @@ from dataclasses import dataclass
 from typing import Final
 
 COPY_BACKLOG_ENTRIES_MIN: Final = 20_000
-"""The smallest backlog of log entries that is worth a copy.
+"""A member must be at least this many Raft entries behind before it copies a peer's data files
+instead of replaying the entries.
 
-Replaying this many entries takes about 3 s, several times as long as reopening the node.
+Replaying this many entries takes about 3 s, several times as long as the internal restart that
+installs a copy.
 """
 INDEX_ROWS_PER_REPLAY: Final = 20
-"""Replaying one entry costs at least as much as copying the index rows of this many entries."""
+"""The cost of replaying one Raft entry, relative to the cost of copying that entry's rows in a
+peer's index database. This lower bound is used to decide whether copying a peer's files is cheaper
+than replaying the log.
+"""
 ROUND_TRIP_TOLERANCE_SECONDS: Final = 0.03
-"""Round-trip times within this difference count as equal, since load alone varies them as much."""
+"""When a member chooses the peer whose files to copy, round-trip times that differ by less than
+this count as equal, because load alone varies them by as much.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DonorStatus:
-    """A peer's report of its log range and load, used to choose the donor of a copy.
+    """A peer's report of its Raft log range and its load. A lagging member compares these reports
+    to choose the peer (the donor) whose data files it copies.
 
-    `refusal` is the reason why the peer offers no files, and is empty if the peer can be a donor.
+    `refusal` says why the peer does not offer its files, and is empty if the peer does.
     """
 
     first: int = 0
@@ -33,10 +41,11 @@ class DonorStatus:
 
 
 def is_copy_worthwhile(peer: DonorStatus, *, applied: int, entries_min: int) -> bool:
-    """Return whether copying from `peer` is cheaper than replaying the log after `applied`.
+    """Return whether copying the data files of `peer` is cheaper than replaying the Raft entries
+    after the index `applied`.
 
-    A copy transfers the whole index, including the rows that the member already has. Purged entries
-    cost nothing either way.
+    A copy has the extra cost of transferring the peer's whole index database, including rows that
+    this member already has. Entries that the peer has purged cost nothing either way.
     """
     start = peer.first - 1
     lacking, held = peer.applied - max(applied, start), max(0, applied - start)
@@ -46,10 +55,11 @@ def is_copy_worthwhile(peer: DonorStatus, *, applied: int, entries_min: int) -> 
 def rank_donors(
     peers: Mapping[int, DonorStatus], round_trips: Mapping[int, float], *, entries_min: int
 ) -> list[int]:
-    """Return the ids of the peers that can be donors, best first. `round_trips` are in seconds.
+    """Return the ids of the peers whose data files a lagging member could copy, best first.
+    `round_trips` are in seconds.
 
-    Peers are ranked by these criteria, in order: up to date, near, not the leader, and not busy
-    with another copy.
+    The criteria, in order, prefer a peer that is up to date, has a short round trip, is not the
+    leader, and is not serving another download.
     """
     newest = max((each.applied for each in peers.values()), default=0)
     willing = [member_id for member_id, peer in peers.items() if not peer.refusal]

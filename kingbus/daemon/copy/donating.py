@@ -33,12 +33,15 @@ _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
 OFFER_IDLE_SECONDS_MAX: Final = 120.0
-"""An unused offer of files ends after this time.
+"""A member releases the files that it keeps for a peer's download after this long without a request
+from that peer.
 
-The time is long because a recipient is silent while it verifies a file or the index.
+The timeout is long because the peer sends no requests while it verifies a downloaded file.
 """
 BUSY_AFTER_COMMIT_SECONDS: Final = 0.25
-"""The node counts as busy for this long after a commit."""
+"""For this long after applying a commit, a member counts as busy and throttles the peers that
+download its data files.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,13 +51,16 @@ class _OpenOffer:
     used_at: float
     held_bytes: int = 0
     reading: trio.Lock = field(default_factory=trio.Lock)
-    """A recipient's reads wait here, so that they hold only one of the node's shared threads."""
+    """Serializes the file reads of one downloading peer, so that the peer occupies at most one
+    thread of the node's shared pool.
+    """
 
 
 class DonorService:
-    """Answers the calls of peers that copy this member's files, with one offer for each peer.
+    """Serves this member's data files to lagging peers that copy the files instead of replaying the
+    Raft log. Each peer gets its own fixed set of files, called an offer.
 
-    `lowest_version` returns the log version that all members support.
+    `lowest_version` returns the Raft log format version that all members support.
     """
 
     def __init__(
@@ -86,7 +92,9 @@ class DonorService:
         transport.register(calls.END_OFFER_METHOD, self._handle_end)
 
     async def run(self) -> None:
-        """End the offers that are abandoned or hold too much space, until cancelled."""
+        """Periodically release the files that are kept for a peer's download if that peer has gone
+        silent or the files take too much disk space. Runs until cancelled.
+        """
         try:
             while True:
                 await trio.sleep_until(next_aligned_time(POLL_SECONDS))
@@ -127,8 +135,8 @@ class DonorService:
     def _reason_not_to_donate(self) -> str:
         node = self._node
         if self._lowest_version() < SEGMENT_COPY_VERSION:
-            # Refuse during an upgrade, because the recipient may still be downgraded to a version
-            # that cannot read the copied files.
+            # Serve no data files during a rolling upgrade, because the downloading member could
+            # still be downgraded to a version that cannot read the copied files.
             return "a member runs an older version"
         if self._store.damage or self._database.damage:
             return "its files are damaged"
@@ -175,7 +183,8 @@ class DonorService:
             donor = self._require_open_offer(
                 caller,
                 asked["token"],
-                # Look up the offer again, because it may have ended during the wait for the lock.
+                # Look up the peer's download again, because its files may have been released during
+                # the wait for the lock.
             ).donor
             with _refuse_call_on_storage_error():
                 data = await self._runner(donor.read, asked["name"], asked["offset"], length)

@@ -1,4 +1,6 @@
-"""Downloads a donor's files into the staging directory, slowly enough not to delay commits."""
+"""Downloads another member's data files into a staging directory, so that a lagging member can
+catch up. The download is throttled so that it does not delay semi-sync commits.
+"""
 
 import json
 from contextlib import suppress
@@ -34,11 +36,11 @@ PROGRESS_LOG_SECONDS: Final = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StagedCopy:
-    """A peer's files that were downloaded into the staging directory and can be installed once the
-    node is closed.
+    """A peer's data files that were downloaded into the staging directory, and that replace this
+    member's own files at the next internal restart.
 
-    With `needs_trim`, nothing was downloaded yet, because the local log must first be trimmed to
-    make space.
+    If `needs_trim` is true, nothing was downloaded yet, because old local log files must first be
+    deleted to make space.
     """
 
     offer: Offer
@@ -47,9 +49,11 @@ class StagedCopy:
 
 
 class Download:
-    """One download from the member `donor_id`, whose name is `donor`.
+    """One attempt to download the data files of another member, which has the id `donor_id` and the
+    name `donor`.
 
-    `token` must differ from that of earlier downloads.
+    `token` identifies this attempt to that member, and must differ from the tokens of earlier
+    attempts.
     """
 
     def __init__(
@@ -75,7 +79,8 @@ class Download:
         self.progress: CopyData | None = None
 
     async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> StagedCopy:
-        """Ask the donor for an offer, and download its files into the staging directory.
+        """Ask the peer for the list of its data files, and download the files into the staging
+        directory.
 
         Raises a StorageError or TransportError on failure. Files that were already downloaded are
         kept for the next attempt.
@@ -122,8 +127,8 @@ class Download:
 
     async def _store_files(self, staging: Staging, reads: ReadAhead) -> None:
         while (wanted := await self._runner(staging.wanted)) is not None:
-            # Update the progress now, because an earlier attempt may have downloaded a part of this
-            # file.
+            # Update the download progress before reading, because an earlier attempt may already
+            # have fetched a part of this file.
             self._note_progress(staging)
             reads.plan(
                 [wanted, *await self._runner(staging.list_files_to_prefetch, BUFFERED_READS_MAX)]

@@ -23,39 +23,60 @@ from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 
 READS_IN_FLIGHT_MAX: Final = CONNECTIONS_MAX
-"""The maximum number of reads in flight."""
+"""The maximum number of parallel read requests while a member downloads a peer's data files. Each
+request uses its own connection.
+"""
 BUFFERED_READS_MAX: Final = 2 * READS_IN_FLIGHT_MAX
-"""The maximum number of reads that are in flight or wait to be stored. They total 8 MiB."""
+"""While a member downloads a peer's data files, the maximum number of chunks that are requested but
+not yet written to disk. They total 8 MiB.
+"""
 READS_PER_WRITE_MAX: Final = 4
-"""The maximum number of replies that one write stores. Merging replies saves thread switches."""
+"""The maximum number of downloaded chunks that are merged into one disk write. Merging saves
+switches to the worker thread.
+"""
 INITIAL_READS_IN_FLIGHT: Final = 4
-"""The limit of reads in flight before the first reply shows how fast the link is."""
+"""The limit of parallel read requests at the start of a download from a peer, before the first
+reply shows how fast the network is.
+"""
 QUIET_READS_MIN: Final = 4
-"""The fewest reads in flight while no semi-sync commits arrive, so that both sides work at once."""
+"""The fewest parallel read requests to a peer that is not handling semi-sync commits, so that the
+peer can read files while this member writes them.
+"""
 IGNORED_ROUND_TRIP_SECONDS: Final = 0.01
-"""This much of a measured round trip is ignored, so that a loaded donor does not seem distant."""
+"""This many seconds are subtracted from the measured round-trip time to a peer, so that a nearby
+peer under load is not treated as distant and sent more parallel reads.
+"""
 ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
-"""One read is kept in flight for each such interval in the round-trip time, enough for 100 MB/s.
+"""A download from a peer keeps one more read request in flight for each such interval in the
+round-trip time, which is enough for 100 MB/s.
 
-A distant recipient therefore sends the donor no more reads per second than a near recipient.
+A distant member therefore sends the peer no more reads per second than a nearby member does.
 """
 SLOW_READ_SECONDS: Final = 2.5
-"""A read that takes longer than this, a quarter of its timeout, shows that the link is full."""
+"""If a read request to a peer takes longer than this, the network counts as congested and fewer
+requests are sent in parallel. The value is a quarter of the request's timeout.
+"""
 BUSY_QUEUE_SECONDS: Final = 0.25
-"""During semi-sync commits, a read is already slow if it exceeds the round trip by this much.
+"""While the peer handles semi-sync commits, a file read that exceeds the round-trip time by this
+much already signals congestion.
 
-Appends and heartbeats may share the link, and would wait in the same queue.
+The limit is strict because Raft's appends and heartbeats may share the network link and would be
+delayed too.
 """
 PAUSE_FACTOR: Final = 2.0
-"""During semi-sync commits, each read is followed by a pause of this many times its duration.
+"""While the peer handles semi-sync commits, each read of its files is followed by a pause of this
+many times the read's duration.
 
-The round-trip time counts towards the pause, because the donor does no work for the read then.
+The network round-trip time is subtracted from the pause, because the peer is already idle during
+that time.
 """
 PAUSE_SECONDS_MAX: Final = 0.05
 
 
 class ReadWindow:
-    """Decides how many reads may be in flight, from the round-trip time and the replies' speed."""
+    """Decides how many read requests may run in parallel while a member downloads a peer's data
+    files, based on the round-trip time and on how quickly replies arrive.
+    """
 
     def __init__(self, round_trip_seconds: float) -> None:
         self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
@@ -65,14 +86,16 @@ class ReadWindow:
 
     @property
     def size(self) -> int:
-        """The number of reads that may be in flight now."""
+        """The number of read requests that may currently be outstanding at the peer."""
         useful = max(self._for_distance, 1 if self._is_donor_busy else QUIET_READS_MIN)
         return min(useful, self._for_link)
 
     def note_reply(self, seconds: float, *, is_donor_busy: bool) -> None:
-        """Widen the window after a quick reply, and halve it after a slow one.
+        """Allow one more parallel read after a quick reply, and halve the number of parallel reads
+        after a slow reply.
 
-        On a narrow link, more reads would only wait for each other until they time out.
+        On a slow network, more parallel reads would only queue behind each other until they time
+        out.
         """
         if seconds > (self._busy_read_seconds_max if is_donor_busy else SLOW_READ_SECONDS):
             self._for_link = max(1, self.size // 2)
@@ -90,9 +113,11 @@ class _Read:
 
 
 class ReadAhead:
-    """Fetches the planned ranges of files in tasks of `nursery`, `chunk_bytes` in each read.
+    """Downloads byte ranges of a peer's files with parallel requests of `chunk_bytes` each, and
+    returns the data in order.
 
-    `ask` sends one READ call to the donor, and returns the body of the reply.
+    The requests run as tasks of `nursery`. `ask` sends one read request to the peer and returns the
+    body of the reply.
     """
 
     def __init__(
@@ -114,9 +139,11 @@ class ReadAhead:
         self._unasked: Iterator[MissingRange] = iter(())
 
     def plan(self, ranges: Sequence[MissingRange]) -> None:
-        """Set the ranges that `take` returns from now on.
+        """Set the byte ranges of the peer's files that are downloaded next, and that `take` returns
+        in order.
 
-        Reads that were started for the previous plan are kept if the new plan begins with them.
+        Requests that were started for the previous ranges are kept if the new ranges begin with the
+        same chunks.
         """
         self._unasked = self._split_into_chunks(ranges)
         if list(islice(self._unasked, len(self._reads))) != [each.part for each in self._reads]:
@@ -124,7 +151,9 @@ class ReadAhead:
             self._unasked = self._split_into_chunks(ranges)
 
     async def take(self) -> bytes:
-        """Return the next bytes of the plan, all of one file, or raise the error of their read."""
+        """Wait for the next downloaded bytes in file order, and return them. The returned bytes all
+        belong to one file. Raises the error of the read request if that request failed.
+        """
         self._start_reads()
         while not self._reads or not self._reads[0].has_ended:
             await self._changed.wait()
@@ -140,7 +169,9 @@ class ReadAhead:
         return b"".join(chunks)
 
     def _start_reads(self) -> None:
-        """Start reads until the window is full, or until too many replies wait for a slow disk."""
+        """Start further read requests to the peer, until the limit of parallel requests is reached
+        or too many downloaded chunks wait to be written to disk.
+        """
         room = min(self._window.size - self._running, BUFFERED_READS_MAX - len(self._reads))
         for part in islice(self._unasked, max(0, room)):
             self._running += 1

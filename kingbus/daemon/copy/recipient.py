@@ -43,9 +43,11 @@ _log = log.get_logger("copy")
 POLL_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 2.0
 ROUND_TRIP_SAMPLES: Final = 4
-"""Each peer is asked this many times, and its quickest answer is taken as the round-trip time.
+"""The number of requests used to measure the round-trip time to a peer, of which the quickest
+counts.
 
-The first call may have to open a connection, and any call may find the peer busy.
+One request is not enough: the first may have to open a connection, and any request may find the
+peer busy.
 """
 RETRY_SECONDS: Final = 0.25
 DONOR_WAIT_SECONDS: Final = 5.0
@@ -53,15 +55,21 @@ DONOR_WAIT_SECONDS: Final = 5.0
 files it can copy.
 """
 FAILED_ATTEMPTS_MAX: Final = 5
-"""A donor is abandoned after this many failed attempts that made no progress."""
+"""A member stops trying to download a peer's data files after this many failed attempts that made
+no progress.
+"""
 COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX = 10.0, 600.0
-"""The range of the backoff before a member that found no donor, and replays instead, asks again."""
+"""The range of the backoff in seconds before a lagging member looks again for a peer whose files it
+can copy. Meanwhile the member replays the Raft log.
+"""
 
 
 class Recipient:
-    """Decides when this member copies a peer's files, and from which donor.
+    """Decides when this member is so far behind that it copies a peer's data files instead of
+    replaying the Raft log, and chooses that peer.
 
-    With `needs_index`, the member copies even if replaying the log would cost less.
+    With `needs_index`, the member needs a new index database, and copies even if replaying would be
+    cheaper.
     """
 
     def __init__(
@@ -93,7 +101,9 @@ class Recipient:
         self._may_have_staged = True
 
     def progress(self) -> CopyData | None:
-        """Return the progress of the running copy, or None if there is none."""
+        """Return the progress of the download of a peer's data files, or None if no download is
+        running.
+        """
         return self._download.progress if self._download is not None else None
 
     async def run(self) -> StagedCopy:
@@ -134,8 +144,8 @@ class Recipient:
             await self._runner(discard, self._data_dir)
 
     async def _download_from_any_donor(self) -> StagedCopy | None:
-        """Download a copy, trying one donor after another. Return None to catch up by Raft
-        instead.
+        """Download another member's data files, trying one suitable peer after another. Return None
+        if no peer can serve them, so that this member replays the Raft log instead.
         """
         setbacks = Counter[int]()
         least_left, waits_since = float("inf"), trio.current_time()
@@ -165,8 +175,8 @@ class Recipient:
                 continue
             leader_id = self._node.status().leader_id
             if not leader_id:
-                # Restart the timeout, because without a leader the member cannot catch up through
-                # Raft either.
+                # Keep waiting for a peer whose files can be copied. The timeout restarts because,
+                # without a leader, this member could not catch up through Raft either.
                 waits_since = trio.current_time()
             elif leader_id in peers or trio.current_time() > waits_since + DONOR_WAIT_SECONDS:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
@@ -176,10 +186,12 @@ class Recipient:
         return None
 
     async def _may_pause_raft(self) -> bool:
-        """Return whether this member may pause Raft for a copy.
+        """Return whether this member may stop accepting Raft entries while it downloads a peer's
+        data files.
 
-        A leader first tries to transfer its leadership. If the transfer fails, the leader copies
-        only if it is not ready to propose, and so receives nothing from a source.
+        A leader first tries to transfer its leadership. If the transfer fails, the leader may
+        download only if it cannot propose entries yet, and so is not receiving binlogs from a
+        source.
         """
         if self._node.role == "leader":
             with trio.move_on_after(DONOR_WAIT_SECONDS), suppress(KingbusError):
@@ -196,9 +208,11 @@ class Recipient:
         ]
 
     async def _survey_possible_donors(self) -> dict[int, DonorStatus]:
-        """Return the reports of the peers that answer, and measure the round trip to each peer.
+        """Ask every peer whether its data files can be copied, measure the round-trip times, and
+        return the answers by member id.
 
-        The list of peers comes from the transport, because the applied membership may be too old.
+        The list of peers comes from the transport layer, because a lagging member's own record of
+        the membership may be outdated.
         """
         self._round_trips = {}
         found = await self._ask_peers(self._transport.peer_names())

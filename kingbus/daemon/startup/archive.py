@@ -35,20 +35,29 @@ from kingbus.security.secrets import Secret
 from kingbus.threads import Threads
 
 ARCHIVE_ENCRYPTION_VERSION = 11
-"""The first log version whose members support encrypted archives."""
+"""The lowest Raft log format version that a member must support in order to read and write an
+encrypted binlog archive.
+"""
 WRITING_THREADS = 3
-"""The threads that write to the archive: one each for closed files, the open file and the
-catalogue, so that none has to wait for a large upload on a slow connection.
+"""The number of threads that upload to the binlog archive: one each for completed files, the file
+that is still growing, and the archive's catalogue. A large upload on a slow connection thus blocks
+none of the others.
 """
 MAINTENANCE_THREADS = 2
-"""The threads that maintain the archive: one for housekeeping, and one for checks."""
+"""The number of threads for maintenance of the binlog archive: one deletes expired files, and one
+verifies archived files.
+"""
 READING_THREADS = 4
-"""The threads that read the archive for dumps. Decompressing a chunk keeps one processor busy."""
+"""The number of threads that read archived binlog files for replicas. Each thread can keep one CPU
+core busy with decompression.
+"""
 
 
 def open_store(options: Options) -> EncryptingStore:
-    """Open the archive's store, sending no request. Blocks: the S3 client takes a second to
-    load.
+    """Create the client for the configured binlog archive, a directory or an S3 bucket, without
+    contacting it yet.
+
+    Blocks, because importing the S3 library takes about a second.
     """
     archive = options.config.archive
     assert archive is not None
@@ -79,7 +88,9 @@ def _archive_directory(archive: ArchiveSection) -> Path:
 
 
 class Archiving:
-    """Puts a node's files into the archive, and serves replicas from it."""
+    """Holds the objects that copy a node's binlog files to the archive (a directory or S3), and
+    that serve archived files to replicas.
+    """
 
     def __init__(
         self,
@@ -92,10 +103,10 @@ class Archiving:
         quiet_at: Callable[[], float | None],
         dumped: Callable[[], Iterable[str]],
     ) -> None:
-        """Build the archiver, and the objects that read, check and clean up the archive.
+        """Build the objects that upload to, read, verify and clean up the binlog archive.
 
-        `quiet_at` is the receiver's `quiet_at`. `dumped` returns the binlog files that this node's
-        dumps are reading.
+        The callback `quiet_at` returns when the source server was last known to have nothing more
+        to send. `dumped` returns the binlog files that this node's replicas are currently reading.
         """
         self._relay = relay
         self._view = view
@@ -155,7 +166,12 @@ class Archiving:
             self.archiver.also["keys"] = self._keys.step
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the archive's problems, apart from failed requests to the store."""
+        """Yield status problems of the binlog archive: encryption that cannot be used, a missing
+        key, an archive that stays over its retention limit, and backups that must be registered
+        again.
+
+        Failed uploads are not reported here.
+        """
         if self._keys is not None and (obstacle := self._keys.obstacle()):
             action = "upgrade the older members, and set archive.encrypt.key-file there"
             yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
@@ -168,18 +184,22 @@ class Archiving:
             yield Problem(code=OTHER, text=UNKNOWN_BACKUPS_WARNING, action=action)
 
     def readers(self) -> Iterator[tuple[str, str]]:
-        """Yield, on the leader, the oldest file that the archiver still has to read.
+        """On the leader, yield the archiver's name and the oldest binlog file that is not archived
+        yet.
 
-        The archiver is listed like a replica, so that the file is not purged early.
+        The purger treats this pair like a connected replica's position, and so does not purge the
+        file too early.
         """
         files = self._relay.state.files
         if files and self._view.leads():
             yield ARCHIVE_READER_NAME, (self.archiver.behind() or files[-1:])[0].served_name
 
     def served(self, dumper: Dumper, properties: ServedProperties) -> Dumper:
-        """Wrap `dumper` so that it also serves archived files, if `archive.serve` is set.
+        """Wrap `dumper`, which streams binlogs to a replica, so that it also serves purged files
+        from the archive. Return `dumper` unchanged if `archive.serve` is off.
 
-        `properties` is updated to include the archived files.
+        `properties`, which describes the available binlogs to clients, is updated to include the
+        archived files.
         """
         if not self._serves:
             return dumper

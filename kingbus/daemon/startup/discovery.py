@@ -43,10 +43,11 @@ _PAUSE_SECONDS = 0.25
 
 
 class StartupPeerClient:
-    """Sends the requests that a starting node makes to the other members.
+    """Asks the other members for the membership and the cluster key while this node starts, before
+    its Raft transport is running.
 
-    `secret` is the configured cluster key, if any. With `is_strict`, certificates are required from
-    the first connection on.
+    `secret` is the configured cluster key, if any. With `is_strict`, peers must present TLS
+    certificates from the first connection on.
     """
 
     def __init__(
@@ -60,10 +61,10 @@ class StartupPeerClient:
         announced: ClusterKey | None = None,
         listens: Address | None = None,
     ) -> None:
-        """Prepare the requests.
+        """Prepare the client with which a starting node contacts the other members.
 
-        `announced` is the log's record of the cluster key when this node last ran. `listens` is the
-        address at which the node's peer port will listen.
+        `announced` is the cluster key's record in the Raft log as of this node's last run.
+        `listens` is the address at which the node's peer port will listen.
         """
         self._listens = listens
         self._name = name
@@ -79,7 +80,9 @@ class StartupPeerClient:
 
     @property
     def seen(self) -> Trust | None:
-        """The certificate authorities that peers use, if this node's log does not have them yet."""
+        """The newer certificate authorities that peers presented during the start, or None. This
+        happens if the cluster key was rotated while this node was down.
+        """
         return self._security.seen
 
     async def load(self) -> None:
@@ -146,10 +149,11 @@ class StartupPeerClient:
                 nursery.start_soon(tell, url)
 
     async def _fetch_key_as_successor(self, prepared: BootstrapResult) -> str:
-        """Fetch the cluster key like `_fetch_key`, and return the reason for a failure.
+        """Fetch the cluster key from another member, and return the reason for a failure or an
+        empty string.
 
-        If this node replaces a member, it meanwhile answers the connection by which a peer verifies
-        the node's address (the dial back).
+        If this node replaces a former member, the peer first connects back to this node's peer port
+        to verify the address. That connection is answered here while the request runs.
         """
         cluster = prepared.foreseen
         assert cluster is not None
@@ -196,16 +200,18 @@ class StartupPeerClient:
                         if reply.status == 200:
                             await self._take(ClusterSecret.received(reply.body))
                             with suppress(TransportError):
-                                # Make one more request, only to learn the authority that signed the
-                                # member's certificate.
+                                # Now that this node has the cluster key, contact the member once
+                                # more. The answer is not needed, but the member's TLS certificate
+                                # shows which certificate authority is current.
                                 await self.cluster(url)
                             return ""
                         problem = f"{url}: {reply.message}"
                     except (TransportError, SecretError) as error:
                         problem = str(error)
                 if not prepared.requires_tls:
-                    # Give up after one round, because the node can start without the key and ask
-                    # again later.
+                    # Stop after asking each member once. This cluster does not require TLS
+                    # certificates, so the node can start without the cluster key and fetch the key
+                    # later.
                     break
                 await trio.sleep(_PAUSE_SECONDS)
         return problem
@@ -217,8 +223,8 @@ class StartupPeerClient:
 
     @property
     def first_key(self) -> ClusterSecret | None:
-        """The cluster key to use until the log announces one, if certificates are already
-        required.
+        """The cluster key from which this node creates its TLS certificate until it has read the
+        key's record in the Raft log. None if the members do not require certificates yet.
         """
         is_strict = self._is_strict or (self._directory.path / PEER_TLS_FILE).exists()
         return self._key if is_strict else None

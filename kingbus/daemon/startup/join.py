@@ -46,7 +46,8 @@ from kingbus.texts import format_shell_arguments
 
 _log = log.get_logger("daemon")
 
-# This timeout is generous, because a running member answers in milliseconds.
+# The timeout for asking a member for its cluster id before a join or leave. A running member
+# answers within milliseconds.
 STATUS_REQUEST_SECONDS_MAX = 5.0
 
 
@@ -56,9 +57,10 @@ class JoinRefusedError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Joining:
-    """The arguments of a join: the admin API of the member to ask, and whether to stay a learner.
+    """The arguments of `kingbus join`: the admin API of an existing member, and whether this node
+    stays a non-voting learner.
 
-    With a `token`, the API is asked without credentials, and the node receives the cluster key.
+    With a join `token`, no admin API credentials are needed, and the node receives the cluster key.
     """
 
     api: AdminClient
@@ -103,8 +105,9 @@ async def joined(
                 joining, config, directory, listens=listens, key_id=key_id
             )
         except (AdminApiError, AdmissionError):
-            # After `member replace`, a node may be started with its original command, whose token
-            # is already used. It can then still join by invitation.
+            # The join was refused. After `kingbus member replace`, that is expected if the node is
+            # started with its original command, whose join token is already used. So wait for the
+            # cluster to connect to this node and invite it.
             has_key = config.cluster_key_file is None or bool(key_id)
             try:
                 found = (
@@ -261,9 +264,10 @@ async def _join_with_token(
 
 @asynccontextmanager
 async def _mark_join_attempt(directory: DataDirectory) -> AsyncIterator[None]:
-    """Mark the directory, so that `run` starts no second cluster in it if this join is cut short.
+    """Create a marker file in the data directory before a join request is sent. If the join is
+    interrupted, the marker keeps `kingbus run` from founding a second cluster in that directory.
 
-    The mark is removed only if the first request is refused. Without an answer, and after a server
+    The marker is removed only if the first request is clearly refused. After a timeout or a server
     error, the node may have been added.
     """
     mark = directory.path / JOINED_MEMBERS_FILE
@@ -290,8 +294,9 @@ async def _answering_dial_back(name: str, listens: Address, proof: str) -> Async
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     try:
         async with trio.open_nursery() as nursery:
-            # Use TLS because the proof must stay secret, but no certificate because this node has
-            # none yet.
+            # Answer the leader's address check over TLS, because the answer contains a secret
+            # token. No verifiable certificate is used, because this node has none before it has
+            # joined.
             answer = partial(
                 answer_dial_back,
                 listener,

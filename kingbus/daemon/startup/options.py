@@ -21,12 +21,13 @@ NO_PEER_URL = "http://standalone.invalid:1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The options of a process.
+    """Everything that a kingbus node is started with: its configuration, its credentials and its
+    command-line choices.
 
     A `standalone` node has no peers, and takes free ports if the default ports are in use.
     `peer_listen` is the address of the peer port as given in peer-url, or None if there is no peer
-    port. After a join, `config` has the peer-url that the cluster knows. `joining` names the member
-    that is asked to add this node.
+    port. After a join, `config` has the peer-url that the cluster knows. `joining` holds the
+    arguments of `kingbus join`, if that command started the node.
     """
 
     config: Config

@@ -1,6 +1,8 @@
-"""Removes what a start has created for a node that the cluster then refuses.
+"""Deletes the files that `kingbus join` has created in the data directory, if the cluster refuses
+the join.
 
-Otherwise each attempt would leave an unused data directory with its ballast.
+Otherwise each failed attempt would leave an unused directory behind, including the large ballast
+file that reserves disk space.
 """
 
 import shutil

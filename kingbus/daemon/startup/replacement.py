@@ -35,13 +35,19 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 PEER_CONNECT_WAIT_SECONDS: Final = 3.0
-"""How long an empty node waits for a member to connect to its peer port. This is enough for members
-whose last attempt has to time out first.
+"""How long a node with an empty data directory waits for an existing member to connect to it,
+before the node founds a new cluster.
+
+This leaves time for a member whose previous connection attempt must first time out.
 """
 LOOPBACK_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
-"""The wait for a member's connection on a loopback address, where attempts are refused at once."""
+"""How long a node with an empty data directory and a loopback address waits for an existing member
+to connect. The wait is short because failed connection attempts on loopback need no timeout.
+"""
 INVITATION_WAIT_SECONDS: Final = 5.0
-"""How long a node waits for an invitation after a member has connected to it."""
+"""After an existing member has connected to a node with an empty data directory, the node waits
+this long for the invitation to join that member's cluster.
+"""
 
 
 async def wait_for_invitation(config: Config, listens: Address) -> Config | None:
@@ -83,9 +89,11 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
 async def holds_only_replaced_start(
     config: Config, directory: DataDirectory, runner: Threads
 ) -> bool:
-    """Return whether the directory holds only a failed start of a member that was since replaced.
+    """Return whether the data directory may be emptied automatically, because it holds only
+    leftovers of a failed start and `kingbus member replace` has since replaced that member.
 
-    A directory with which a member really took part never counts: only an operator may delete it.
+    Return False if the member ever really ran with this directory, since only an operator may
+    delete real data.
     """
     identity = directory.identity
     if identity is None or identity.name != config.name:
@@ -151,10 +159,14 @@ def rejoin_instructions(config: Config) -> str:
 
 
 class ReplacedError(KingbusError):
-    """The node had started as a member that was replaced."""
+    """While this node was starting, `kingbus member replace` replaced the member as which it
+    started. The node has to be started again.
+    """
 
     hint = "Start it again, and it joins as the new member."
 
 
 class DialledError(KingbusError):
-    """Members of a cluster connect to an empty node's peer port, but none sends an invitation."""
+    """A node with an empty data directory refuses to found a new cluster, because members of an
+    existing cluster connect to it without inviting it to join.
+    """

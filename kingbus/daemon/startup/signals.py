@@ -49,7 +49,7 @@ class Stop:
         self._noted = True
 
     def request(self) -> None:
-        """Request the stop, also during the start."""
+        """Ask the node to shut down, and cancel its start if the node is still starting."""
         self.requested.set()
         self._starting.cancel()
 

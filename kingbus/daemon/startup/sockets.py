@@ -25,10 +25,11 @@ class Sockets:
 
     @contextmanager
     def duplicates(self) -> Iterator["Sockets"]:
-        """Yield duplicate sockets for one run of the node. Closing them frees no address.
+        """Yield duplicates of the bound sockets, so that the node can close them for an internal
+        restart without losing its ports.
 
-        Afterwards HTTP clients wait for the next run. Peers are refused, so that they need no
-        timeout to replace a leader.
+        During that restart, HTTP clients wait in the listen queue. Other members' connections are
+        refused, so that those members can elect a new leader without waiting for a timeout.
         """
         with ExitStack() as stack:
             stack.callback(self._refuse_peers)
@@ -46,7 +47,10 @@ class Sockets:
 
 
 def open_sockets(options: Options, stack: ExitStack) -> Sockets:
-    """Bind the addresses; `stack` closes them. Raises ListenError, with key and address."""
+    """Bind the node's peer, admin API and metrics ports, and register their closing on `stack`.
+
+    Raises ListenError, which names the configuration key and the address that failed.
+    """
 
     def listen_or_pick_free_port(address: Address, what: str) -> socket.socket:
         try:

@@ -70,7 +70,11 @@ _log = log.get_logger("daemon")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenedNode:
-    """The result of opening a directory. `options` has the peer URL that the cluster knows."""
+    """Everything that a starting node has loaded from its data directory, such as its identity,
+    Raft log and database.
+
+    In `options`, a wildcard peer URL has been replaced by the URL that the other members use.
+    """
 
     options: Options
     prepared: BootstrapResult
@@ -79,23 +83,31 @@ class OpenedNode:
     ballast: Ballast
     store: LogStore
     log_keys: Keyring
-    """All available keys for encrypted segments, including keys that this log does not need."""
+    """All keys that this node has for decrypting Raft log files, even keys that none of its current
+    files needs.
+    """
     relays: Relays
     archive: "EncryptingStore | None"
     begins_trial: bool
-    """Whether the cluster is a trial: it was restored from an archive other than the configured
-    one.
+    """Whether this cluster starts as a test copy that may run beside the original cluster. That is
+    the case if it was restored from an archive other than the archive in its own configuration.
     """
     first_key: ClusterSecret | None
-    """The cluster key, if members need certificates before the log has announced the key."""
+    """The cluster key from which this node creates its TLS certificate until it has read the key's
+    record in the Raft log. None if the members do not require certificates yet.
+    """
     seen: Trust | None
-    """The certificate authorities that peers use, if this node's log does not have them yet."""
+    """The newer certificate authorities that peers presented during the start, or None. This
+    happens if the cluster key was rotated while this node was down.
+    """
     ask: ClusterQuery
     """A function that asks the member at a URL about its cluster."""
     damage: str = ""
     """The damage that this start found in the database, or an empty string."""
     keeps_damage: bool = False
-    """Whether the damaged database is still in use, because the log cannot rebuild it."""
+    """Whether the node keeps using its damaged index database, because the local Raft log no longer
+    has the entries needed to rebuild the database.
+    """
 
 
 async def open_node(options: Options, runner: Threads, stack: ExitStack) -> OpenedNode:
@@ -284,7 +296,9 @@ async def _join_if_requested(options: Options, directory: DataDirectory, key_id:
 def _finish_snapshot_install(
     config: Config, directory: DataDirectory, database: StateStore, secret: ClusterSecret | None
 ) -> None:
-    """Complete an interrupted installation of a snapshot. Until then log and database differ."""
+    """Finish installing a Raft snapshot if a crash interrupted the installation. Until that is
+    done, the Raft log and the index database are inconsistent.
+    """
     if database.installing() is None:
         return
     assert directory.identity is not None, "a snapshot is installed by a member"
@@ -300,7 +314,9 @@ def _finish_snapshot_install(
 def _rebuild_database(
     directory: DataDirectory, database: StateStore, secret: ClusterSecret | None
 ) -> None:
-    """Rebuild a database that was renamed or lost."""
+    """Rebuild the index database from the Raft log if the database is empty, because it was lost or
+    moved aside as damaged.
+    """
     if database.applied() or not directory.has_log:
         return
     log = LogStore.open_for_reading(directory.log_path, keys=log_keys(directory.path, secret))

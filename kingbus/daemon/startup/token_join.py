@@ -37,8 +37,8 @@ from kingbus.transport.tls import client_context
 
 _log = log.get_logger("daemon")
 
-# A joining node waits this long for an answer, which is the time limit of every change to the
-# cluster.
+# A joining node waits this long for the cluster to add it. The value matches the cluster's own time
+# limit for a membership change.
 ADMISSION_SECONDS_MAX: Final = 40.0
 ADMISSION_ROUNDS_MAX: Final = 3
 """The maximum number of times that each member is asked to admit this node."""
@@ -70,7 +70,9 @@ class Introduction:
     peer_urls: tuple[str, ...]
     address: str | None
     former: tuple[FormerAuthority, ...] = ()
-    """The certificates that prove that `authority` is the successor of earlier authorities."""
+    """The cluster's earlier certificate authorities, each with a certificate for its successor.
+    They let a join token from before a key rotation verify the current `authority`.
+    """
 
     @classmethod
     def ask(cls, api: AdminClient, token: TokenText) -> Self:
@@ -112,7 +114,8 @@ class Introduction:
                 hint="check that --via is a member of the cluster that created the token; if it is,"
                 " create another token",
             )
-        # The answer is unauthenticated, so drop any further authority that follows the first.
+        # Keep only the verified CA certificate. The admin API's reply is not authenticated, so an
+        # attacker could have appended further certificates to the PEM text.
         return replace(self, authority=named.public_bytes(Encoding.PEM).decode())
 
 
@@ -164,8 +167,8 @@ async def ask_for_admission(
                 url, JOIN_RPC_METHOD, body, timeout_seconds=ADMISSION_SECONDS_MAX, dial=member_only
             )
         except TransportError as error:
-            # Try the next member. Repeating the request is safe, because the join token belongs to
-            # this node.
+            # Try the next member. Repeating the join request is safe even if this member received
+            # it, because the same node may use its join token again.
             problem = str(error)
             _log.debug("a member cannot be reached", reason=problem)
             continue

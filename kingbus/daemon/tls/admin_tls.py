@@ -44,7 +44,11 @@ class AdminTls:
         issuer: Issuer,
         runner: Threads,
     ) -> None:
-        """Issue a first certificate. `hosts` are the names and addresses that clients use."""
+        """Create the admin API's TLS context, with a temporary certificate unless certificate files
+        are configured.
+
+        `hosts` are the host names and IP addresses for which issued certificates are valid.
+        """
         self._of_clients: Lineage | None = None
         self._pair = credentials.admin_pair
         self._clients = credentials.admin_clients

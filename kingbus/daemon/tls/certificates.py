@@ -27,12 +27,14 @@ class Issuer(Protocol):
     """The cluster's own certificate authority."""
 
     def lineage(self) -> Lineage | None:
-        """Return the certificate authority and its predecessors, or None without the cluster
-        key.
+        """Return the cluster's current certificate authority with its predecessors from earlier key
+        rotations. Return None if this node does not have the cluster key yet.
         """
 
     def revoked(self) -> Revocations:
-        """Return the client certificates that the authority has revoked."""
+        """Return the client certificates that the cluster's own certificate authority has
+        revoked.
+        """
 
     def accepts_certificate_logins(self) -> bool:
         """Return whether any certificate from this authority is valid for an admin API login."""
@@ -70,7 +72,8 @@ class Certificates:
         for use in self._uses:
             try:
                 await use.refresh()
-            # This error occurs, for instance, when the process has reached its limit of open files.
+            # Reloading or issuing a certificate can fail with an OS error, for example if the
+            # process has reached its limit of open files.
             except OSError as error:
                 raise CertificateError("", f"certificates: {error.strerror or error}") from error
 
@@ -119,9 +122,11 @@ class Certificates:
 
 
 class AuthorityNote:
-    """Records the cluster's current certificate authority in the data directory.
+    """Saves which generation of the cluster's certificate authority is current in a file of the
+    data directory.
 
-    The file (see `authority_note`) is written only once the authority has changed.
+    The file (see `authority_note`) is written only after a key rotation has replaced the cluster's
+    first authority.
     """
 
     def __init__(self, path: Path, issuer: Issuer, runner: Threads) -> None:

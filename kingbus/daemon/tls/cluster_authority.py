@@ -1,4 +1,6 @@
-"""The cluster's own certificate authority, as the TLS ports see it."""
+"""Gives the admin API and the MySQL listeners access to the certificate authority that the cluster
+derives from its cluster key.
+"""
 
 from collections.abc import Callable
 

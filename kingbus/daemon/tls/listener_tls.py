@@ -24,7 +24,9 @@ ClientAuthorities = Authorities | Lineage | None
 
 
 class ListenerTls:
-    """TLS for all listeners of a node."""
+    """Manages the server certificate and the TLS contexts that all of a node's MySQL listeners use
+    for connections from replicas.
+    """
 
     def __init__(
         self,
@@ -45,8 +47,8 @@ class ListenerTls:
         self._listeners = listeners
         self._used = shown, clients = self._context_inputs()
         self.context, self.asking_context = self._contexts(shown, clients)
-        """The listeners' TLS contexts. `asking_context` also requests a certificate from the
-        client.
+        """The TLS contexts for connections from replicas. `context` is the default, and
+        `asking_context` also requests a certificate from the client.
         """
         self.fingerprint = shown.fingerprint if shown is not None else b""
         """The SHA-256 digest of the listeners' certificate."""
@@ -152,7 +154,11 @@ class ListenerTls:
 def _with_client_verification(
     context: ssl.SSLContext, clients: Authorities | Lineage
 ) -> ssl.SSLContext:
-    """Accept clients without a certificate, but verify those that are sent, as MySQL does."""
+    """Configure `context` to verify client certificates against the authorities in `clients`, and
+    return the context.
+
+    As in MySQL, a client that sends no certificate can still complete the TLS handshake.
+    """
     if isinstance(clients, Authorities):
         clients.load_into(context)
     else:

@@ -1,6 +1,8 @@
-"""Gives `PeerTls` late access to the keys and rules in the log.
+"""Gives the TLS layer between members (`PeerTls`) access to the cluster key and TLS rules that are
+stored in the Raft log.
 
-`PeerTls` has to exist before the objects that follow the log, because it protects the transport.
+The lookups are deferred to break a cycle: `PeerTls` must exist before Raft can run, but the objects
+that track the key depend on Raft.
 """
 
 from collections.abc import Callable, Collection
@@ -13,7 +15,9 @@ from kingbus.security.secrets import ClusterSecret
 
 
 class PeerSecrets(Protocol):
-    """The objects that track the cluster key and the rules for peer TLS in the log."""
+    """The objects that know the current cluster key, and whether members must present TLS
+    certificates to each other.
+    """
 
     @property
     def keys(self) -> KeyDistribution:
@@ -40,13 +44,19 @@ class PeerPolicy:
         return self._secrets().keys.secret or self._first_key
 
     def trust(self) -> Trust | None:
-        """Return the trusted certificate authorities, or None if the log does not have them yet."""
+        """Return the certificate authorities that members' certificates may come from, or None if
+        the Raft log has no cluster key yet.
+        """
         return self._secrets().keys.trust
 
     def is_required(self) -> bool:
-        """Return whether a member without a certificate is refused."""
+        """Return whether this node refuses connections from members that present no TLS
+        certificate.
+        """
         return self._secrets().peer_trust.is_required
 
     def newcomers(self) -> Collection[int]:
-        """Return the ids of the members that have never taken part in the cluster."""
+        """Return the ids of members that were added but have never run. They may lack the cluster
+        key, and so cannot present a certificate yet.
+        """
         return self._secrets().peer_trust.newcomers()

@@ -44,16 +44,19 @@ _NON_MEMBER_IDENTITY = Identity(cluster_id=0, member_id=0, role="none")
 
 
 def certificate_identity(stored: StoredIdentity) -> Identity:
-    """Return the identity that the certificate of a data directory's member must contain."""
+    """Return the identity (cluster id, member id and role) for this member's TLS certificate, from
+    the identity that is stored in its data directory.
+    """
     return Identity(cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ROLE)
 
 
 class PeerTls:
-    """Opens and accepts a member's TLS connections. `identity` is None for a non-member.
+    """Opens and accepts the TLS connections between cluster members. `identity` goes into this
+    node's certificate, and is None for a node that is not a member yet.
 
-    `secret` returns the cluster key once this node has it. `trust` returns the trusted authorities
-    once the log has them. `newcomers` returns the members that have never taken part. With
-    `is_plain`, connections to members do not use TLS.
+    The callbacks return current values: `secret` the cluster key, `trust` the trusted certificate
+    authorities, and `newcomers` the members that have never run and so may have no certificate.
+    With `is_plain`, connections to members do not use TLS.
     """
 
     def __init__(
@@ -76,8 +79,8 @@ class PeerTls:
         self._files = files
         self._trust = trust
         self.seen = seen
-        """Newer certificate authorities that peers already use, kept until this node's log has
-        them.
+        """Newer certificate authorities learned from a peer's certificate, after a key rotation
+        that this node has missed. They are used until this node's Raft log catches up.
         """
         self._made: _PeerTlsContexts | None = None
 
@@ -88,7 +91,11 @@ class PeerTls:
         timeout_seconds: float,
         ssl_context: ssl.SSLContext | None = None,
     ) -> Connection:
-        """Connect over TLS, or without it to a member of an earlier version."""
+        """Open a connection to the member at `url`, over TLS if possible.
+
+        While certificates are not yet required, fall back to an unencrypted connection if the
+        member's version does not support TLS.
+        """
         if ssl_context is not None or self._is_plain:
             return await dial(url, timeout_seconds=timeout_seconds, ssl_context=ssl_context)
         contexts, is_required = self._contexts(), self._is_required()
@@ -121,7 +128,11 @@ class PeerTls:
         return connection
 
     async def accept(self, stream: trio.SocketStream) -> Connection:
-        """Accept a connection with or without TLS; see `Security`."""
+        """Accept an incoming connection on the peer port, and perform the TLS handshake if the
+        client begins with one.
+
+        Raises TlsError if the client wants TLS but `tls.peer.mode` is disabled.
+        """
         if not await begins_with_tls(stream):
             return Connection(stream)
         if self._is_plain:
@@ -145,10 +156,11 @@ class PeerTls:
         )
 
     def prove(self, connection: Connection) -> peer_pb2.MemberProof | None:
-        """Return a signed proof that this member owns the operator's certificate that it shows.
+        """Return a signature of the cluster's certificate authority which proves that the
+        certificate from `tls.peer.cert` belongs to this member.
 
-        Only members receive the proof: with it, the key of the certificate files would be enough to
-        pose as this member.
+        Return None unless the client is itself a member. Anybody who had both the proof and the
+        certificate's private key could pose as this member.
         """
         trust, identity = self._current_authorities(), self._identity
         if self._files is None or trust is None or identity is None or not connection.certificate:
@@ -165,7 +177,12 @@ class PeerTls:
         )
 
     async def refresh(self) -> None:
-        """Load changed files, and renew the certificate: connections may last for months."""
+        """Reload changed `tls.peer` certificate files, and renew this member's own certificate if
+        it expires soon.
+
+        Renewal cannot wait for the next connection, because connections between members may last
+        for months.
+        """
         if self._files is not None and await self._files.refresh():
             self._made = None
         if self._made is not None:
@@ -188,9 +205,10 @@ class PeerTls:
         return trust
 
     async def _probe_newer_authority(self, url: str, timeout_seconds: float) -> bool:
-        """Fetch a peer's certificate without verifying it, and return whether it shows a newer CA.
+        """After a failed TLS handshake, fetch the peer's certificate without verification, and
+        return whether it proves that the cluster has a newer certificate authority.
 
-        This is needed if the authority has changed more often than this member is prepared for.
+        This lets a member reconnect after it has missed several rotations of the cluster key.
         """
         with suppress(PeerUnreachableError):
             client = self._contexts().client
@@ -224,22 +242,28 @@ class PeerTls:
 
 @dataclass(slots=True, kw_only=True)
 class PeerFiles:
-    """The operator's own certificate, and the authorities of other members' certificates."""
+    """The files that the operator has configured under `tls.peer`: this member's certificate and
+    key, and the CA file that verifies other members' certificates.
+    """
 
     pair: ReloadedFiles[CertificatePair]
     authorities: ReloadedFiles[Authorities]
     runner: Threads
     _refusal: str | None = field(default=None, init=False)
-    """Why the authorities in use refuse the certificate in use; None before the first refresh."""
+    """Why the configured CA file does not accept this member's own certificate, or an empty string
+    if it does. None until the files are first checked.
+    """
 
     async def refresh(self) -> bool:
         """Reload the certificate files that have changed, and return whether any had."""
         return await self.runner(self._reload_matching_files)
 
     def _reload_matching_files(self) -> bool:
-        """Reload the certificate and CA files, unless the new files would no longer fit together.
+        """Reload the `tls.peer` certificate and CA files, unless the CA would then no longer accept
+        the certificate. Return whether anything changed.
 
-        Open connections would hide such a mistake until members dial again, perhaps months later.
+        Such a mismatch would go unnoticed on open connections, and would break the cluster when
+        members reconnect, perhaps months later.
         """
         pair, authorities = self.pair, self.authorities
 
@@ -287,7 +311,12 @@ def peer_files(credentials: Credentials, runner: Threads) -> PeerFiles | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _PeerTlsContexts:
-    """The TLS contexts for one member certificate. Without `trust`, no peer can verify it."""
+    """The client and server TLS contexts for connections between members, built around one
+    certificate of this member.
+
+    If `trust` is None, the member lacks the cluster key and uses a throwaway certificate that no
+    peer can verify.
+    """
 
     trust: Trust | None
     is_due: Callable[[datetime], bool]
@@ -347,7 +376,9 @@ class _PeerTlsContexts:
 def _select_certificate_by_sni(
     server: ssl.SSLContext, authorities: str, pair: CertificatePair
 ) -> None:
-    """Use the operator's certificate for everyone who does not request the cluster's own."""
+    """Make the peer port present the certificate from `tls.peer.cert`, unless the client asks by
+    SNI for the certificate that the cluster has issued.
+    """
     context = server_context(authorities)
     pair.load_into(context)
 

@@ -19,11 +19,12 @@ PEER_TLS_VERSION_MIN = version_needed(Command(member_attributes=MemberAttributes
 
 
 class PeerTrust:
-    """Tracks whether members must have certificates, and makes that a rule once all have them.
+    """Makes TLS certificates mandatory between members once every member has a certificate, by
+    recording that rule in the Raft log.
 
-    `assumed` applies until the log has the rule. `require` proposes the rule, `renew` reopens the
-    connections that have no certificates, and `remember` makes the next start assume the rule. A
-    standalone node has no peers, and never proposes the rule.
+    `assumed` says whether to require certificates even before the log has the rule. Of the
+    callbacks, `require` proposes the rule, `renew` reopens connections that have no certificate,
+    and `remember` saves the rule for the next start. A standalone node never proposes the rule.
     """
 
     def __init__(
@@ -47,9 +48,10 @@ class PeerTrust:
 
     @property
     def is_required(self) -> bool:
-        """Whether a member without a certificate is refused.
+        """Whether this node refuses connections from members that present no TLS certificate.
 
-        Once true, this stays true, even if a snapshot takes the state back to the start of the log.
+        Once true, this stays true, even if installing a Raft snapshot temporarily resets the
+        replicated state to a time before that rule.
         """
         stored = self._view.state().peer_tls
         if stored is not None and stored.required:
@@ -57,14 +59,16 @@ class PeerTrust:
         return self._assumed
 
     def newcomers(self) -> Collection[int]:
-        """Return the ids of members that have never taken part, and may lack the cluster key.
+        """Return the ids of members that were added but have never run, and so may lack the cluster
+        key and a TLS certificate.
 
-        Members that joined with a token are left out, because they received the key then.
+        Members that joined with a token are left out, because they received the key when they
+        joined.
         """
         known, cluster = self._view.state(), self._view.cluster()
         if self._view.applied() < cluster.index:
-            # Treat no member as new, because after a snapshot the applied state does not yet show
-            # who has taken part.
+            # Exempt no member from the certificate requirement for now. Right after a Raft
+            # snapshot, the replicated state does not yet show which members have run before.
             return ()
         has_key = {token.used_by for token in known.join_tokens.values()}
         return {
@@ -76,9 +80,10 @@ class PeerTrust:
         }
 
     def should_announce_tls(self, member_id: int) -> bool:
-        """Return whether this member should announce in the log that it uses a certificate.
+        """Return whether this member should record in the Raft log that it has a TLS certificate
+        for connections between members.
 
-        A member does so only once all other members understand the announcement.
+        The member waits until every other member's version can read that record.
         """
         own, ids = (
             self._view.state().members.get(member_id),

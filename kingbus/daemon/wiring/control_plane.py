@@ -43,7 +43,9 @@ from kingbus.transport.transport import Transport
 
 
 class ControlPlane:
-    """The objects that operators use: the admin API, the metrics, the journal and the webhook."""
+    """Builds and holds a node's components for operators: the admin API, the Prometheus metrics,
+    the journal of cluster events and the webhook for those events.
+    """
 
     def __init__(
         self,

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 
 class Retention:
-    """The objects that archive, purge, pack and repair the log, and that track its readers."""
+    """Builds and holds the components that manage a node's stored binlogs: archiving, purging,
+    compaction, repair, and tracking which files replicas still need.
+    """
 
     def __init__(
         self, opened: OpenedNode, runner: Threads, consensus: Consensus, channels: ChannelView

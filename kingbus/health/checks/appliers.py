@@ -14,7 +14,9 @@ from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_
 
 
 class Channel(Protocol):
-    """The fields of a `ReplicaStatus` that these checks read."""
+    """The fields of one row of a replica's SHOW REPLICA STATUS that the health checks in this
+    module read.
+    """
 
     @property
     def source_uuid(self) -> str: ...

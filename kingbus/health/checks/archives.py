@@ -14,8 +14,8 @@ from kingbus.texts import counted
 
 ARCHIVE_SUBJECT_NAME: Final = "archive"
 ARCHIVE_LAG_WARNING_SECONDS: Final = 600
-"""How far the archive may lag before that is a problem. The open file is archived every 30 s if the
-store keeps up.
+"""`kingbus status` warns if the binlog archive is more than this many seconds behind. Normally even
+the source's current binlog file is uploaded every 30 s.
 """
 
 
@@ -35,8 +35,8 @@ def contents(report: Report) -> Iterator[Finding]:
 
 
 def check_archive_lag(report: Report) -> Iterator[Finding]:
-    """Report an archive that lags as of `report["now"]`, unless another problem explains the
-    lag.
+    """Report a binlog archive whose newest data is older than `ARCHIVE_LAG_WARNING_SECONDS`, unless
+    a stopped receiver or a reported upload error already explains the delay.
     """
     archive = report["archive"]
     if archive is None or not archive["files_behind"] or not archive["recoverable_until"]:

@@ -1,7 +1,8 @@
-"""Works out which findings only follow from another one. Pure.
+"""Links health problems that are only consequences of another problem, such as waiting commits that
+are caused by a lost leader. This module does no I/O.
 
-Every finding keeps its code for scripts, metrics and alerts. People are shown the cause alone,
-together with its effects; see `finding.together`.
+Every problem keeps its own code for scripts, metrics and alerts. People are shown just the cause,
+followed by its effects; see `finding.group_findings`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,11 +26,11 @@ _UNPROMOTABLE_SERVER_CODES: Final = (
     "instance-suspect",
     "instance-unfit",
 )
-"""The codes that explain why a server cannot take over."""
+"""The problem codes that explain why a database server cannot be promoted if the source fails."""
 
 _CauseAndEffect = tuple[Finding | None, Finding | None, str]
-"""A finding that is a consequence, the finding that causes it, and the text that describes the
-consequence after the cause.
+"""A link between two health problems, as a tuple of the consequence, its cause, and the text about
+the consequence that is shown after the cause.
 """
 
 
@@ -50,7 +51,9 @@ def link_to_causes(report: Report, findings: Sequence[Finding]) -> list[Finding]
 
 
 def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
-    """Find the subject's finding that has the earliest of these codes."""
+    """Return the health problem of the node or server `subject` that has one of `codes`, preferring
+    earlier codes. Return None if there is no such problem.
+    """
     own = [each for each in findings if each.subject == subject]
     return next((each for code in codes for each in own if each.code == code), None)
 
@@ -58,12 +61,14 @@ def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Fin
 def _find_effects_of_lost_leader(
     report: Report, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
-    """Link waiting commits to the lack of a leader, and dead members to the lost majority."""
+    """While the cluster has no leader, yield links from the resulting problems to that cause:
+    commits that wait at the source, and down members if the majority is lost.
+    """
     if Quorum(report["cluster"]).has_leader:
         return
     cause = next((each for each in findings if each.code in {"no-majority", "no-leader"}), None)
-    # A member that has exited by itself reports its own reason, and starting it again would not
-    # help.
+    # Keep a member that has exited with an error as a separate problem. It reports its own reason,
+    # and the general advice to start the member again would not help.
     ended = {row["name"] for row in member_rows(report) if row.get("has_ended")}
     for each in findings:
         if each.code == "commits-wait":
@@ -75,7 +80,9 @@ def _find_effects_of_lost_leader(
 def _find_effects_of_source_faults(
     source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
-    """Link waiting commits, and an obstacle to a failover, to the fault that explains them."""
+    """Yield links from two kinds of consequences to the source's fault that causes them: commits
+    that wait for semi-sync, and an automatic failover that would not work.
+    """
     name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
     stopped = _find_finding(findings, name, "source-stopped")
     if source["status"] != "running":
@@ -91,7 +98,8 @@ def _find_effects_of_source_faults(
 
     unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
     if unready is None or not (readiness and readiness["guards"]):
-        # Link nothing if no guard is running, because a missing guard is a fault of its own.
+        # If no failover guard (`kingbus guard`) is running, the unavailable failover is a problem
+        # of its own, and not a consequence of another fault.
         return
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES_COMMAND):

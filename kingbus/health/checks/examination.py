@@ -1,5 +1,5 @@
-"""Runs all checks on a report, and produces the list of problems that the rest of the package uses.
-This module does no I/O.
+"""Runs all health checks on the admin API's replies, and returns the list of problems that `kingbus
+status`, `kingbus doctor` and the metrics show. This module does no I/O.
 """
 
 from collections.abc import Callable, Iterable

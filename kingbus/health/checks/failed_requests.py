@@ -10,16 +10,16 @@ from kingbus.health.report import Report
 
 
 def build_node_silent_finding(admin: str, reason: str) -> Finding:
-    """Build the finding for a node that did not answer at all. It is the only finding in that
-    case.
+    """Build the health problem for a node whose admin API at `admin` did not answer. No other
+    problem can be reported then, because nothing is known about the cluster.
     """
     problem = "it does not answer, so the state of the cluster is unknown"
     return finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
 def check_unreported_sources(report: Report) -> Iterator[Finding]:
-    """Report each source whose status the leader did not deliver, unless the account is merely not
-    allowed to see it.
+    """Report each source server whose replication status could not be fetched from the leader. A
+    request that was denied for lack of permission is not reported.
     """
     if not Quorum(report["cluster"]).has_leader:
         # Report nothing without a leader, because `members.check_majority` reports that cause.

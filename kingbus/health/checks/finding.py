@@ -15,34 +15,39 @@ from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.problems import OTHER, Severity
 from kingbus.texts import add_channel_option
 
-# These levels appear in `kingbus doctor --json` and decide its exit code. The text output shows
-# only the severity.
+# The levels OK, WARNING and BROKEN appear in `kingbus doctor --json` and decide that command's exit
+# code. They are separate from a problem's severity (warning, degraded or down), which the text
+# output shows.
 OK: Final = "OK"
 WARNING: Final = "WARNING"
 """The `kingbus doctor` level of a problem where everything still works, but something will fail or
 has too little safety margin.
 """
 BROKEN: Final = "BROKEN"
-"""The level of a finding where something does not work now."""
+"""The `kingbus doctor` level of a problem that means that something has already stopped working. It
+makes the command exit with status 2.
+"""
 EXIT_CODES: Final = {OK: 0, WARNING: 1, BROKEN: 2}
 LISTED_NAMES_MAX: Final = 3
 
 _COMMAND_PREFIX: Final = "kingbus "
 _QUOTED_COMMAND_PATTERN: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
 _COMMANDS_WITHOUT_CONNECTION: Final = frozenset({"run", "join", "config", "storage", "login"})
-"""The commands that do not contact the examined node, and so get no connection options added in
-advice.
+"""The kingbus subcommands that do not connect to the examined node's admin API. When advice
+suggests one of them, options such as `--admin` are not appended.
 """
 
 
 class Consequence(NamedTuple):
-    """Names the finding that causes another one, by its code and its subject."""
+    """A link from a health problem to the problem that causes it. `code` and `subject` identify the
+    causing problem.
+    """
 
     code: str
     subject: str
     effect: str
-    """The text about the consequence that is shown after the cause, or "" if the consequence is
-    obvious.
+    """The description of the resulting problem, which `kingbus status` prints after the cause.
+    Empty if the result is obvious.
     """
 
 
@@ -62,23 +67,33 @@ class Finding:
     """The affected node or server and its problem, as one complete sentence."""
     cause: str
     action: str
-    """What to do, as a complete command or one short sentence."""
+    """The short remedy that `kingbus status` prints for this problem: a complete command or one
+    sentence.
+    """
     advice: str
     """The longer instructions that `kingbus doctor` prints after "to do"."""
     headline: str = ""
-    """The text for the one-line verdict. If it is empty, the verdict uses `text`."""
+    """The short description of this problem for the first line of `kingbus status`. If it is empty,
+    that line uses `text`.
+    """
     leaves_no_spare: bool = False
     """Whether this problem leaves the cluster without fault tolerance, so that the status line
     warns that one more failure stops it.
     """
     plural: str = ""
-    """The wording for several replicas with this problem, such as "are cut off"."""
+    """The predicate used when several replicas with this problem are reported in one line, such as
+    "are cut off" in "3 replicas are cut off".
+    """
     follows: Consequence | None = None
-    """The finding of which this finding is merely a consequence; see `causes`."""
+    """The link to the other health problem that causes this problem, or None. The module `causes`
+    sets this field.
+    """
 
     @property
     def level(self) -> str:
-        """The value of the finding's `severity` key in `doctor --json`."""
+        """This problem's level in the output of `kingbus doctor --json`: BROKEN if something has
+        stopped working, and otherwise WARNING.
+        """
         return BROKEN if self.is_broken else WARNING
 
     def as_problem(self) -> dict[str, str]:
@@ -89,7 +104,9 @@ class Finding:
         return {key: getattr(self, key) for key in keys}
 
     def of_channel(self, channel: str) -> "Finding":
-        """Return a copy whose commands and headline name `channel`."""
+        """Return a copy of this problem for a named replication channel: its suggested commands get
+        `--channel`, and its headline names the channel.
+        """
         if not channel:
             return self
         return replace(
@@ -100,8 +117,10 @@ class Finding:
         )
 
     def with_options(self, **options: str) -> "Finding":
-        """Return a copy whose commands include `options`, which they need to reach the cluster. The
-        values must already be quoted for a shell.
+        """Return a copy of this problem in which each suggested kingbus command has the connection
+        `options`, such as `--admin`, so that it can be pasted and run.
+
+        The values must already be quoted for a shell.
         """
 
         def complete(command: str) -> str:
@@ -137,8 +156,10 @@ class Finding:
 def finding(
     code: str, subject: str, problem: str, *, is_mild: bool = False, **texts: str
 ) -> Finding:
-    """Build a finding for a problem code. `texts` sets fields of `Finding`, and the table of
-    problems supplies those that are left empty.
+    """Build a health problem with the given `code` for the node or server `subject`.
+
+    `texts` sets fields of `Finding`, such as `cause` and `action`. Other fields get their defaults
+    from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
     """
     kind = PROBLEM_KINDS_BY_CODE[code]
     assert kind.mild_if or not is_mild, f"the table does not say when {code} is mild"
@@ -162,8 +183,10 @@ def finding(
 def finding_from_member(
     problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str
 ) -> Finding:
-    """Convert a problem that a member has reported to a finding. A code from a later version keeps
-    the severity that the member gave it.
+    """Convert a problem from a member's status reply into a `Finding`.
+
+    If the problem's code is unknown, because the member runs a newer version, the severity that the
+    member reported is used.
     """
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
@@ -175,13 +198,15 @@ def finding_from_member(
 
 
 def group_findings(findings: Iterable[Finding]) -> list[Finding]:
-    """Arrange findings for people: one entry for each cause, and for all subjects that share it."""
+    """Condense the list of health problems for display: fold consequences into their causes, and
+    merge identical problems of several nodes or replicas into one entry.
+    """
     return merge_identical_problems(_merge_effects_into_causes(list(findings)))
 
 
 def _merge_effects_into_causes(findings: Sequence[Finding]) -> list[Finding]:
-    """Merge each consequence into the finding that causes it, at the list position of whichever
-    comes first.
+    """Fold each health problem that is only a consequence into the problem that causes it. The
+    merged entry takes the list position of whichever of the two came first.
     """
     causes = {(each.code, each.subject): each for each in findings if each.follows is None}
     groups: dict[Finding, list[Finding]] = {}
@@ -195,14 +220,14 @@ def _merge_effects_into_causes(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
-    """Merge a consequence into its cause, keeping the cause's action and taking the code and
-    severity of the worse finding.
+    """Combine a health problem and its consequence into one entry. The entry keeps the remedy for
+    the cause, and takes the code and severity of the more severe problem.
     """
     assert consequence.follows is not None
     effect = consequence.follows.effect and f"; {consequence.follows.effect}"
     worse, advice = sort_by_severity([cause, consequence])[0], cause.advice
-    # Include the advice of a consequence that is an outage, because it names a way out or warns of
-    # a wrong one.
+    # If the consequence is an outage, such as blocked commits, append its advice too. That advice
+    # names an emergency workaround, or warns against a harmful one.
     if consequence.severity == "down":
         own = advice.removesuffix(".")
         advice = consequence.advice if own in consequence.advice else f"{own}. {consequence.advice}"
@@ -265,8 +290,8 @@ def iter_member_measurements(report: Report) -> Iterator[tuple[str, MeasuresData
 
 
 def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
-    """Sort findings by descending severity, with broken ones first within a severity, and otherwise
-    in their original order.
+    """Sort health problems with the most severe first. Within one severity, problems where
+    something has stopped working come first, and the order is otherwise unchanged.
     """
     order = get_args(Severity)
     return sorted(findings, key=lambda found: (-order.index(found.severity), not found.is_broken))

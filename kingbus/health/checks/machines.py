@@ -22,8 +22,10 @@ OPEN_FILES_WARNING_RATIO: Final = 0.75
 
 
 def _smallest_reserve_data_size(report: Report) -> tuple[int, str]:
-    """Return the smallest `reserve-data-size`, which limits all members, and a text that says which
-    members have it.
+    """Return the smallest `reserve-data-size` of any member in bytes, and a phrase for messages
+    that names that size and its members.
+
+    The smallest value decides how many binlog files the whole cluster keeps.
     """
     reserves = {name: each["reserve_bytes"] for name, each in iter_member_measurements(report)}
     smallest = min(reserves.values(), default=0)

@@ -1,4 +1,6 @@
-"""Findings about the members: which ones are down, who leads, and which versions run. Pure."""
+"""The health checks for the cluster's members: a lost majority or leader, members that are down or
+lagging, and mixed versions. This module does no I/O.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -241,8 +243,8 @@ def listeners(report: Report) -> Iterator[Finding]:
     taken = [address for each in up if (address := each["listener"])]
     users = [user for each in up if (user := each.get("listener_user"))]
     for member in up:
-        # A new member announces its admin URL, and the listener that it is configured with, only
-        # once it has caught up.
+        # Do not report a missing listener on a member that has just joined. It publishes its admin
+        # URL and its listener for replicas only after it has caught up with the leader.
         is_arriving = member.get("awaits_promotion") and not is_needed
         if not member["listener"] and not is_arriving:
             address = member.get("stopped_listener") or _suggest_listener(

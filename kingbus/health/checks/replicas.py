@@ -1,4 +1,6 @@
-"""Findings about the replicas: refused, cut off or soon to be, away, or lagging. Pure."""
+"""The health checks for MySQL replicas: replicas that were refused, are disconnected, lag behind,
+or need binlog files that are or will soon be purged. This module does no I/O.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -151,10 +153,11 @@ def _add_advice_to_move_replica(
 
 
 def _describe_majority_absence(report: Report) -> str:
-    """Return a text such as "3 of 4 replicas are away" if most replicas are absent, and otherwise
-    "".
+    """Return a text such as "3 of 4 replicas are away" if most known replicas are disconnected, and
+    otherwise "".
 
-    Members that do not list all their replicas may be serving some of those that seem absent.
+    Replicas that a member has left out of its status reply may be connected, so they are not
+    counted as disconnected.
     """
     status = report["cluster_status"]
     if status is None or any(each["code"] == "version-old" for _, each in member_problems(report)):
@@ -163,8 +166,9 @@ def _describe_majority_absence(report: Report) -> str:
     count = len(status["away"]) - sum(each["replicas_left_out"] for each in status["members"])
     if count < 2 or 2 * count <= known:
         return ""
-    # Refused and cut-off replicas count towards the majority, but the text counts only those in the
-    # state "away".
+    # Replicas that stopped with error 1236 or whose binlog files are purged are reported
+    # separately. So leave them out of the number in the text, although they counted towards the
+    # majority above.
     count -= sum(_absent_replica_state(report, replica) != "away" for replica in status["away"])
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 

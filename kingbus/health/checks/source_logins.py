@@ -1,4 +1,6 @@
-"""Findings about the accounts that run users' statements at the source. Pure."""
+"""The health check for relay users whose SQL statements are forwarded to the source server under
+another account (`--queries-as`). This module does no I/O.
+"""
 
 from collections.abc import Iterable, Iterator
 
@@ -8,13 +10,15 @@ from kingbus.texts import escape_and_truncate, format_shell_arguments
 
 
 def format_user_name(login: SourceLoginData) -> str:
-    """Return the name of a relay user as it appears in the subject of a finding."""
+    """Format a relay user as `user NAME@HOST` for a health problem's message. The host is omitted
+    if it is `%`.
+    """
     return escape_and_truncate(f"user {login['name']}@{login['host']}".removesuffix("@%"))
 
 
 def check_refused_source_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
-    """Report the users whose account the source refuses. An unreachable source is reported by other
-    checks.
+    """Report each relay user whose forwarded queries fail because the source server refuses the
+    `--queries-as` account. An unreachable source is reported by other checks.
     """
     for login in logins:
         if login["result"] != "refused":

@@ -1,4 +1,6 @@
-"""Findings about the sources: whether they deliver transactions, and how late. Pure."""
+"""The health checks for source servers: whether the relay receives their transactions, how far it
+lags, and whether semi-sync works. This module does no I/O.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -41,8 +43,8 @@ _FAILURE_TEXT_BY_CODE: Final = {
 
 
 def servers(report: Report) -> Iterator[Finding]:
-    """Report the problems that the leader has found at the sources, the candidates and the former
-    sources.
+    """Report the problems that the leader has detected at the database servers: current sources,
+    replicas that could be promoted, and former sources.
     """
     for channel, source in receiver_status_by_channel(report).items():
         for problem in source.get("problems") or ():
@@ -65,22 +67,26 @@ def check_receivers(report: Report) -> Iterator[Finding]:
         if source["status"] == "running":
             continue
         if lacks_room and get_receiver_error_code(source) == "reserve-full":
-            continue  # Skip the source, because another finding already reports the full disk.
+            # Skip this source, because the full disk that pauses replication is already reported as
+            # a member's problem.
+            continue
         of_source = (
             problem
             for problem in source.get("problems") or ()
             if problem["subject"] == source.get("current_addr")
         )
         if any(problem["code"] == get_receiver_error_code(source) for problem in of_source):
-            continue  # Skip the source, because `servers` already reports this problem.
+            # Skip this source, because the leader has listed the same error among the database
+            # servers' problems, which `servers` reports.
+            continue
         yield _build_not_replicating_finding(
             source, _format_source_name(source, channel)
         ).of_channel(channel)
 
 
 def waiting(report: Report) -> Iterator[Finding]:
-    """Report sources whose commits wait because the relay does not pull. Other findings give the
-    cause.
+    """Report each source server whose semi-sync commits are blocked because the relay is not
+    receiving its binlog. Other checks report why the relay is not receiving.
     """
     status = report["cluster_status"]
     if not Quorum(report["cluster"]).has_leader:
@@ -115,21 +121,22 @@ def waiting(report: Report) -> Iterator[Finding]:
 
 
 def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Finding:
-    """Add to a finding that the source's commits are waiting, if they are.
+    """Extend a problem that keeps the relay from receiving binlogs with a note that the source's
+    commits are blocked, if that is the case.
 
-    With semi-sync, whatever keeps the receiver away also stops the source's writes.
+    With semi-sync, the source cannot commit until the relay acknowledges again.
     """
     waiting = describe_waiting_commits(source)
     if not waiting:
         return found
     advice = found.advice
-    # Advise switching semi-sync off only if the source is healthy. A source that may have to be
-    # replaced must not confirm commits that the relay lacks.
+    # Suggest switching semi-sync off only if the source server itself is healthy. If a failover may
+    # follow, the source must not confirm commits that the relay lacks, because they would be lost.
     if found.code in {"source-stopped", "source-password", "source-privilege"}:
         address = source.get("current_addr") or source["mysql_addr"]
         advice = f"{advice.removesuffix('.')}. {release(address)}"
-    # Leave the text unchanged, because `waiting` reports long-waiting commits as a finding of their
-    # own.
+    # Add no text about blocked commits if the semi-sync timeout is long, because the check
+    # `waiting` reports that case as a separate outage.
     if holds_commits(source):
         return replace(found, is_broken=True, advice=advice)
     headline = f"{found.headline}; {COMMITS_WAIT_TEXT}"
@@ -161,14 +168,15 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
         action = "wait for the receiver to connect; only if that fails, bring the source back"
         found = finding("source-unreachable", name, problem, headline=headline, action=action)
         return replace(found, is_broken=False)
-    # Prefer the leader's hint to the general advice, because it names the GTID sets and addresses.
+    # Prefer the hint that the leader sent with the replication error to the general advice, because
+    # that hint names the actual GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
     code = code if code in _FAILURE_TEXT_BY_CODE else "source-error"
     problem = _FAILURE_TEXT_BY_CODE.get(code, "the relay receives nothing from it")
     cause = error.removesuffix(f" ({hint})")
     what = f"source {status}"
-    # Point to the status instead of advising a retry, which does not help where an operator has to
-    # decide.
+    # If the replication error comes with a hint, an operator has to make a decision and a retry
+    # would not help. So suggest `kingbus source status`, which shows the choices.
     action = "kingbus source status" if hint and code == "source-error" else ""
     if code == "source-unreachable":
         is_waiting = source.get("code") not in {None, "unreachable", "source"}

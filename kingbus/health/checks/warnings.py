@@ -18,8 +18,8 @@ _HEADLINE_BY_PROBLEM_CODE: Final = {
     "reserve-full": "source error: reserve full",
     "replicas-login": "replicas cannot log in to {}",
 }
-"""The verdict's text for each problem code. The placeholder takes the names of the affected
-members.
+"""The text for the first line of `kingbus status`, by the code of a problem that members report.
+`{}` is replaced by the names of the affected members.
 """
 
 
@@ -46,15 +46,16 @@ def check_member_problems(report: Report) -> Iterator[Finding]:
     for name, problem in found:
         code = problem["code"]
         if code == "disk-small" and name in dict(iter_member_measurements(report)):
-            # Skip this warning from the node's start, because `machines.check_disk_space` checks
-            # the present state.
+            # Skip the disk-size warning that the member computed at its start, because
+            # `machines.check_disk_space` reports the same problem from current measurements.
             continue
         if code == "no-redundancy":
-            # Skip this problem, because `members.check_redundancy` reports it with better advice.
+            # Skip the member's own warning about missing fault tolerance, because
+            # `members.check_redundancy` reports it with better advice.
             continue
         if code == TAKEOVER_UNREADY_CODE and is_source_away:
-            # Skip this problem while the source is unreachable, because every voting node would
-            # repeat that failure.
+            # While a source is unreachable, skip the warning that a member has no spare connections
+            # to the source. Every voter would report it, and the real cause is already shown.
             continue
         names = ", ".join(dict.fromkeys(name for name, each in found if each["code"] == code))
         yield finding_from_member(

@@ -1,7 +1,8 @@
-"""The checks that refuse to move a server under the relay. This module does no I/O.
+"""The safety checks of `kingbus instance add`, which points an existing database server at the
+kingbus relay as a replica. This module does no I/O.
 
-No hint in this module erases a working replica. Only a server without a channel for the source's
-transactions is advised to take a new copy.
+No error hint here tells the operator to erase a working replica. Only a server that does not
+replicate the source's transactions at all is advised to take a new copy of the data.
 """
 
 from collections.abc import Collection
@@ -24,7 +25,9 @@ _LEAVE_REPLICA_HINT: Final = "leave it where it is"
 
 
 class NotYetError(KingbusError):
-    """The server cannot be moved now, but running replication may change that within seconds."""
+    """The database server cannot be attached to the relay yet, but may be attachable within
+    seconds, once its replication has caught up.
+    """
 
 
 def check_server_can_be_moved(
@@ -185,8 +188,9 @@ def _check_gtid_domains_differ(survey: Survey) -> None:
 
 
 def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
-    """Refuse to replace a working channel while the relay's receiver is not running, or while the
-    relay is behind the server.
+    """Raise KingbusError if the kingbus relay is not ready to serve this replica: the relay is not
+    receiving from the source although the replica is, or it lacks transactions that the replica
+    already has.
     """
     relay, address = survey.relay, survey.facts.address
     if channel is not None and channel.link.receives == "Yes" and relay.status != "running":
@@ -276,12 +280,15 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
     """
     facts, applied = survey.facts, _applied_gtids(survey)
     if must_apply_relay_log_first(survey, channel):
-        return  # Skip this check for now. The move repeats it once the GTID position is known.
+        # The replica's GTID position is unknown until it has applied its relay log. This check runs
+        # again at that point.
+        return
     if lost := subtract_known_gtids(
         facts, select_gtids_written_by(facts.uuid, survey.relay.executed), applied
     ):
-        # Require a new copy, because a replica skips events with its own server id and would never
-        # get these transactions back.
+        # The server has lost transactions that it once wrote as the source, so it needs a new copy
+        # of the data. Replication cannot bring them back, because a replica skips events that carry
+        # its own server id.
         raise InexactRewindError(
             f"it has lost transactions that it wrote: {abbreviate_gtid_set(lost)}"
         )

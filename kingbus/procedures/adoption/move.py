@@ -41,14 +41,17 @@ _MANAGED_GROUPS_QUERY: Final = (
 
 
 class ChannelMover:
-    """Changes one server's replication channels. Each method pushes a callback onto `undo` that
-    reverts its change.
+    """Stops, starts and repoints the replication channels of one database server during `kingbus
+    instance add`.
+
+    Each change pushes a callback that reverts the change onto the ExitStack `undo`.
     """
 
     def __init__(self, server: Server, undo: ExitStack) -> None:
         self.is_final = False
-        """Whether the channel must stay pointed at the relay even after a failure, because its
-        previous password could not be saved.
+        """Whether the replication channel must stay pointed at the relay even if a later step
+        fails. This is the case if the password for its previous source could not be read, so the
+        channel cannot be pointed back.
         """
         self._server = server
         self._dialect = server.dialect()
@@ -144,8 +147,8 @@ class ChannelMover:
             self._postponed = {
                 each: new.pop(each) for each in (settings.AUTO_FAILOVER_OPTION, "RETRY_COUNT")
             }
-            # Keep retrying this node, because automatic failover is not enabled until `finish`
-            # runs.
+            # Make the replica keep retrying this one relay node, because its automatic failover to
+            # other nodes is switched on only at the end of the command, by `finish`.
             new["RETRY_COUNT"] = "86400"
         password = settings.read_channel_password(server, name) if old and login else None
         if moves:
@@ -169,11 +172,11 @@ class ChannelMover:
         self._run_on_channel(dialect.start, name)
 
     def finish(self, name: str) -> bool:
-        """Switch the channel's automatic failover between nodes on or off. Return False if `point`
-        has already done so.
+        """Set the replication channel's SOURCE_CONNECTION_AUTO_FAILOVER option, if that change was
+        postponed when the channel was pointed at the relay. Return whether anything was changed.
 
-        MySQL discards the relay log for this change. So the change comes last, when the move can no
-        longer fail and the relay is known to send the discarded transactions again.
+        Changing the option makes MySQL discard the relay log. So the change comes last, when no
+        rollback can follow and kingbus is known to send the discarded transactions again.
         """
         if not self._postponed:
             return False

@@ -28,14 +28,16 @@ class Step(Enum):
     """The kinds of changes, in the order in which they are made."""
 
     REJOIN = auto()
-    """Make the server read-only and attach it as `kingbus source rejoin` does, because it is a
-    former source where clients may still write.
+    """Make a former source server read-only, and attach it to the relay as a replica, as `kingbus
+    source rejoin` does. Clients may still be writing to that server.
     """
     SEMI_SYNC_OFF = auto()
     READ_ONLY = auto()
     STOP_DUPLICATES = auto()
     POINT = auto()
-    """Point the channel at the relay, or create it, and start it."""
+    """Point the server's replication channel at the relay, creating the channel if necessary, and
+    start replication.
+    """
     START = auto()
     RECORD = auto()
     REMOVE_DUPLICATES = auto()
@@ -82,9 +84,11 @@ class Plan:
 def plan(
     survey: Survey, entry: Instance, wish: AdoptionRequest, *, has_events: bool = False
 ) -> Plan:
-    """Plan the move of a server, or raise KingbusError to refuse it.
+    """Plan the changes that attach a database server to the relay for `kingbus instance add`, or
+    raise KingbusError if that would be unsafe.
 
-    `entry` is the server's record, and `has_events` says whether it has enabled scheduled events.
+    `entry` is the cluster's record of the server, and `has_events` says whether the server has
+    enabled scheduled events.
     """
     facts = survey.facts
     channel = choose_channel_for_source(facts, survey.channels)
@@ -116,7 +120,9 @@ def plan(
     changes[Step.RECORD] = f"record it {standing}"
     if duplicates and not is_former:
         changes[Step.REMOVE_DUPLICATES] = f"remove {_format_channel_names(duplicates)}"
-    # A replica that is never promoted may run events of its own, for example for reports.
+    # Disable the server's scheduled events, which should run only on the source. An existing
+    # replica that will never be promoted keeps its events, because they may be its own, such as
+    # reporting jobs.
     if has_events and not is_former and (wish.may_promote or channel is None):
         changes[Step.DISABLE_EVENTS] = "disable its scheduled events, which belong at the source"
     return Plan(
@@ -175,7 +181,11 @@ def _stays_read_only(facts: Facts) -> bool:
 
 
 def _needs_change_source(channel: Channel, wish: AdoptionRequest) -> bool:
-    """Tell whether a channel leads elsewhere, or reaches the relay in a way that must change."""
+    """Tell whether a replication channel needs a CHANGE REPLICATION SOURCE.
+
+    That is the case if the channel does not connect to the relay, fails to connect, does not use
+    GTIDs, or has another address or other TLS settings than the operator asked for.
+    """
     if channel.origin is not Origin.RELAY:
         return True
     link = channel.link

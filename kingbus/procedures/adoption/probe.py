@@ -36,8 +36,8 @@ NEW_USER_RETRY_SECONDS: Final = 2.5
 reached every cluster node yet.
 """
 LOGIN_PROOF_SECONDS: Final = 1.5
-"""If a connection lasts this long without an error, its user is taken to have the right to
-replicate.
+"""If a test connection from a replica to the relay stays up this long without an error, the
+replica's user is assumed to have the privilege to replicate.
 """
 _MISSING_BINLOG_OPTIONS: Final = {"LOG_FILE": quoted(LOGIN_PROBE_FILE_NAME), "LOG_POS": "4"}
 _POLL_SECONDS: Final = 0.03
@@ -54,10 +54,11 @@ class Route:
 
 
 class Probe:
-    """Tries a server's login at the relay. All methods block, and raise KingbusErrors.
+    """Tests that a database server can log in at the relay as a replica, before its replication is
+    changed. All methods block, and raise KingbusError.
 
-    `user` is the login to try; without one, a temporary user is created. `listeners` are the
-    addresses to try instead of those of the members.
+    `user` is the name and password to test; without it, a temporary user is created. `listeners`
+    are relay addresses to try instead of the cluster members' own addresses.
     """
 
     def __init__(
@@ -95,8 +96,8 @@ class Probe:
                 route = Route(node=node, tls=tls)
                 if (other := taken.get(str(node))) is not None:
                     if link is not None and other.name == link.name and self._is_at_relay(link):
-                        # This channel already leads to the relay, and the change can be undone, so
-                        # no test is needed.
+                        # Skip the test login, because the server's replication channel already
+                        # connects to this relay node, and a failed change can be rolled back.
                         return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
@@ -235,7 +236,9 @@ class Probe:
 
 
 def remove_leftover_probe_channel(server: Server) -> None:
-    """Remove the temporary channel of a command that was killed."""
+    """Remove the temporary replication channel for test logins, which a killed `kingbus instance
+    add` may have left on the server.
+    """
     names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
     server.perform(
         statements.detach_statements(server.dialect(), names), seconds=STOP_REPLICA_SECONDS_MAX

@@ -97,10 +97,14 @@ class Adoption:
             names_user=options.replica_user is not None,
         )
         self._suspects: Mapping[Table, object] = {}
-        """Tables that the server seems to lack, but that replication may still bring."""
+        """The source's tables that appear to be missing or empty on the new replica. They are
+        checked again after the replica has caught up.
+        """
 
     def prove_login(self) -> None:
-        """Prove that a server whose channels are about to be removed can log in at the relay."""
+        """Check that the database server can log in at the relay as a replica, and raise
+        KingbusError if not. Call this before removing the server's existing replication channels.
+        """
         with closing(self._server):
             facts, entry = look(self._server), self._fetch_instance_record()
             own = self._relay.state().own
@@ -131,8 +135,6 @@ class Adoption:
     def _fetch_instance_record(self) -> Instance:
         return roles.fetch_instance_by_address(self._member, self._options.channel, self._address)
 
-    # -- the checks -------------------------------------------------------------------------
-
     @contextmanager
     def _explaining_refusals(self) -> Iterator[None]:
         """Complete the errors raised in the block: add "Nothing was changed" to a refusal, or the
@@ -149,7 +151,9 @@ class Adoption:
             raise
 
     def _check_and_plan_move(self, entry: Instance, *, is_dry: bool) -> tuple[Survey, Plan]:
-        """Plan the move, and wait a little if running replication may remove an obstacle."""
+        """Inspect the database server, and plan the changes that attach it to the relay. If a check
+        fails only because of replication lag, retry for up to `CHECK_SECONDS_MAX`.
+        """
         self._check_server(entry)
         deadline = time.monotonic() + CHECK_SECONDS_MAX
         while True:
@@ -164,9 +168,10 @@ class Adoption:
                 if time.monotonic() >= deadline:
                     raise
                 time.sleep(0.5)
-        # Compare the server's history with the relay's. The request also proves that the operator
-        # may record the server later. On MariaDB, ignore a mismatch if the server has transactions
-        # from other sources, because those look like a different history.
+        # Ask the relay to check that the server's transaction history matches the source's. This
+        # request also shows early whether the operator has the API permission to register the
+        # server. Ignore a mismatch on a MariaDB server with transactions from other sources,
+        # because those look like a diverged history.
         may_differ = survey.foreign and survey.facts.dialect.is_mariadb
         with suppress(InexactRewindError) if may_differ else nullcontext():
             Comparison(self._member, self._request, self._options.account).check_rows_agree()
@@ -176,7 +181,9 @@ class Adoption:
         return survey, planned
 
     def _check_server(self, entry: Instance) -> None:
-        """Refuse a server that must not become a replica, whatever its channels are."""
+        """Raise an error if the database server must not become a replica of the relay, for example
+        because it is the source, belongs to a replication group, or is older than MySQL 5.7.
+        """
         member, options, server = self._member, self._options, self._server
         facts = look(server)
         lock(server, waits=True)
@@ -203,12 +210,17 @@ class Adoption:
             )
 
     def _check_tables(self, survey: Survey, planned: Plan) -> None:
-        """Refuse to make a server a candidate if it lacks tables of the source, as far as that can
-        be determined before the move.
+        """Raise KingbusError if a server that is to become a failover candidate lacks tables of the
+        source.
+
+        If the server is not replicating and is behind the source, the decision is postponed until
+        it has been attached to the relay and has caught up.
         """
         facts, link = survey.facts, planned.link
         if facts.filters or (link and (link.filters or link.delay)):
-            return  # Skip the check, because a filtered or delayed replica is never promoted.
+            # Skip the comparison of tables, because a replica with filters or a delay may lack
+            # tables on purpose, and is never promoted anyway.
+            return
         with self._connect_to_source() as source:
             try:
                 self._suspects = contents.suspects(self._server, source)
@@ -264,8 +276,6 @@ class Adoption:
         self._report(f"{self._address} can log in at the relay at {route.node}")
         return route
 
-    # -- the changes ------------------------------------------------------------------------
-
     def _rejoin_former_source(self, route: Route | None) -> None:
         # Close the connection to release its named lock, which the rejoin needs.
         self._server.close()
@@ -310,7 +320,9 @@ class Adoption:
         self._make_irreversible_changes(facts, planned)
 
     def _roll_back(self, undo: ExitStack, move: ChannelMover) -> str:
-        """Undo the changes, and return a sentence that describes the server's resulting state."""
+        """Revert the changes that a failed `kingbus instance add` has made to the server, and
+        return a sentence that describes the server's resulting state.
+        """
         # Reconnect before undoing, because the failure may have interrupted a statement.
         self._server.close()
         try:
@@ -491,7 +503,9 @@ class Adoption:
         self._member.api.put_instances(edit, channel=self._options.channel)
 
     def _make_irreversible_changes(self, before: Facts, planned: Plan) -> None:
-        """Make the changes that cannot be undone, now that the server is attached and recorded."""
+        """Make the changes that cannot be rolled back, such as removing duplicate replication
+        channels. They run last, once the server is attached to the relay and registered.
+        """
         server, dialect = self._server, before.dialect
         names = [each.link.name for each in planned.duplicates]
         names += [

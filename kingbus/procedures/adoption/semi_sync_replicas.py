@@ -15,7 +15,9 @@ from kingbus.servers.server import Server
 
 
 def acknowledges(server: Server) -> bool:
-    """Tell whether a server's receivers use semi-sync, or will when they start."""
+    """Tell whether a replica's I/O threads use semi-sync replication now, or are configured to use
+    it when they start.
+    """
     values = server.named("VARIABLES LIKE 'rpl_semi_sync_%_enabled'")
     values |= server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
     sides = ("rpl_semi_sync_replica_", "rpl_semi_sync_slave_")
@@ -49,7 +51,9 @@ def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None
 
 
 def _restart_io_thread(server: Server, name: str) -> None:
-    """Start a paused receiver, unless its channel has been removed meanwhile."""
+    """Restart the I/O thread of a paused replication channel, unless the channel has been removed
+    meanwhile.
+    """
     if any(link.name == name for link in server.replica_status()):
         dialect = server.dialect()
         server.ask(dialect.statement_for_channel(dialect.start, name, "IO_THREAD"))

@@ -1,7 +1,8 @@
-"""Reads a channel's connection options, so that a probe can copy them and a move can restore them.
+"""Reads and builds the connection options of a replication channel, so that `kingbus instance add`
+can copy them for a test login and restore them after a failure.
 
-Options are in the form of `Dialect.change_source`. The delay, the filters and all other settings of
-the applier are never written, so they stay as they are.
+Options have the form that `Dialect.change_source` takes. The replication delay, the filters and all
+other settings of the applier are never written, so they stay as they are.
 """
 
 from collections.abc import Mapping
@@ -68,7 +69,8 @@ def read_channel_options(server: Server, name: str) -> Options:
         for column, value in row.items()
         if value is not None
     }
-    # Read the TLS file options even while TLS is off, because the move may switch TLS on.
+    # Read the replication channel's TLS certificate and key paths even if TLS is off, because
+    # pointing the channel at the relay may switch TLS on.
     allowed = {column: "Yes" for column in row if column.endswith("_SSL_Allowed")}
     options = tls_change_source_options(ReplicaStatus.of(row | allowed).tls) | {
         "SSL": str(int(bool(link.tls)))
@@ -133,11 +135,16 @@ def build_relay_options(
         options.setdefault(AUTO_FAILOVER_OPTION, "0")
     for name in ("AUTO_POSITION", AUTO_FAILOVER_OPTION):
         if name in old and old[name] == options.get(name):
-            del options[name]  # setting this option would require stopping the applier
+            # Omit the unchanged option, because MySQL accepts it only while the SQL thread is
+            # stopped.
+            del options[name]
     if old.get("PUBLIC_KEY_PATH", "''") != "''":
-        options["PUBLIC_KEY_PATH"] = "''"  # that file has the key of the former upstream
+        # Clear the path of the RSA public key, because that key belongs to the replica's previous
+        # source.
+        options["PUBLIC_KEY_PATH"] = "''"
     if float(old.get("HEARTBEAT_PERIOD", 0)):
-        options["HEARTBEAT_PERIOD"] = old["HEARTBEAT_PERIOD"]  # a new host would reset it
+        # Set the heartbeat period again, because changing the source host resets it to the default.
+        options["HEARTBEAT_PERIOD"] = old["HEARTBEAT_PERIOD"]
     return options
 
 

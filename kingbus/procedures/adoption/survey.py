@@ -66,7 +66,9 @@ class Survey:
 
 
 class Surveyor:
-    """Collects a `Survey` of one server. All methods block and raise KingbusError."""
+    """Reads the state of a database server, of its replication channels and of the relay, before
+    `kingbus instance add` attaches the server. All methods block and raise KingbusError.
+    """
 
     def __init__(self, member: Member, relay: Relay, account: Account, channel: str) -> None:
         self._member = member
@@ -143,7 +145,9 @@ class Surveyor:
     def _wait_until_relay_has_gtids(
         self, facts: Facts, gtids: GtidSet, relay: RelayState
     ) -> RelayState:
-        """Wait a moment until the relay has these transactions of its source."""
+        """Wait up to `RELAY_CATCH_UP_SECONDS_MAX` for the relay to receive `gtids` from its source,
+        and return the relay's latest state.
+        """
         deadline = time.monotonic() + RELAY_CATCH_UP_SECONDS_MAX
         while subtract_known_gtids(facts, gtids, relay.executed) and time.monotonic() < deadline:
             if relay.status != "running":

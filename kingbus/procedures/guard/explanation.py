@@ -22,11 +22,12 @@ which the promotion shares, switch to another member.
 
 @contextmanager
 def reporting_candidate_choice(member: Member, channel: str, body: ExplainChoice) -> Iterator[None]:
-    """Send the reasons for a guard's choice to the leader from a background thread, every second
-    while the block runs and once afterwards.
+    """During an automatic failover, tell the cluster's leader why this replica was chosen for
+    promotion. A background thread sends the reasons every second while the block runs, and once
+    afterwards.
 
-    The repetition informs a new leader, in case the previous leader died before it wrote the
-    journal.
+    The repetition informs a new leader, in case the previous leader died before it recorded the
+    reasons in the cluster's journal of events.
     """
     ended = threading.Event()
 

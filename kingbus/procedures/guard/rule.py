@@ -1,8 +1,9 @@
-"""Decides what a guard does next: `decide` covers the failover, and `tend` covers each server. This
-module does no I/O.
+"""The decision rules of the failover guard (`kingbus source guard`). This module does no I/O.
 
-The first rule that matches wins. Each procedure checks everything again, and the leader refuses a
-guard's promotion unless the source is lost and its commits were safe.
+`decide` determines whether to promote a replica, and `tend` determines how to keep each database
+server in its recorded role. The first rule that matches wins. The procedure that carries out a
+decision checks everything again, and the cluster's leader refuses an automatic promotion unless the
+source is unreachable and the relay has all its confirmed commits.
 """
 
 from collections.abc import Collection, Sequence
@@ -39,18 +40,19 @@ class Do(Enum):
     FENCE = auto()
     REJOIN = auto()
     MOVE = auto()
-    """Point a replica that cannot reach its node at another node."""
+    """Point a replica that cannot reach its kingbus relay node at another node of the cluster."""
     NOTE_START = auto()
-    """Record that the server has been in its intended role since its last restart. The guard then
-    treats later changes of its settings as an operator's, and leaves them alone.
+    """Record the database server's latest start time, which confirms that the server has been in
+    its intended role since that restart. The failover guard then assumes that an operator made any
+    later change of settings, and does not revert it.
     """
     NOTE_WIPE = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """A guard's decision about the failover. `target` is the candidate to promote, and `why` is the
-    reason why a lost source is not replaced.
+    """The failover guard's decision on whether to replace the source. `target` is the address of
+    the replica to promote, and `why` explains why an unreachable source is not being replaced.
     """
 
     do: Do
@@ -66,8 +68,8 @@ def decide(
     is_patient: bool = False,
     failed: Collection[str] = (),
 ) -> Action:
-    """Decide whether to promote a candidate, call off a promotion, or keep watching. `failed` lists
-    the candidates whose promotion has just failed.
+    """Decide whether the failover guard promotes a replica to source, cancels an unfinished
+    promotion, or keeps watching. `failed` lists the replicas whose promotion has just failed.
     """
     record = view["promotion"]
     state, begun = (record["state"], record["candidate"]) if record else ("", "")
@@ -79,15 +81,15 @@ def decide(
         return Action(Do.WATCH, why=obstacle if is_lost else "")
     if state == PROMOTION_SWITCHED and not is_lost and begun not in failed:
         return Action(Do.PROMOTE, begun)
-    # Promote another replica if the relay has switched to a candidate that died or cannot be made
-    # writable.
+    # The relay has already switched to a new source, but that server has died or cannot be made
+    # writable. Promote the next best replica instead.
     if state == PROMOTION_SWITCHED and ready:
         return Action(Do.PROMOTE, ready[0])
     if state == PROMOTION_BEGUN and is_lost and begun in ready:
         return Action(Do.PROMOTE, begun)
     if state == PROMOTION_CALLING_OFF or (state == PROMOTION_BEGUN and view["reach"] != "unknown"):
-        # Cancel the unfinished promotion. The attempt is refused if a command is still running that
-        # promotion.
+        # Cancel the promotion that somebody began and did not finish. The cancellation is refused
+        # if another process is still running that promotion.
         return Action(Do.CALL_OFF)
     if not is_lost:
         return Action(Do.WATCH)
@@ -101,8 +103,8 @@ def decide(
 def choose(
     view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
 ) -> tuple[list[str], str]:
-    """Return the candidates that could replace the source now, the best first. If there are none,
-    the second value says why.
+    """Return the addresses of the replicas that could be promoted to source now, the best first,
+    and an empty string. If there are none, return an empty list and the reason.
     """
     since = view["seconds_since_failover"]
     if view["obstacle"]:
@@ -119,9 +121,11 @@ def choose(
 def readiness(
     view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
 ) -> tuple[str, str]:
-    """Return the candidate that would take over at once, or else "" and the obstacle.
+    """Return the address of the replica that could replace the source at once, and an empty string.
+    If there is no such replica, return an empty address and the reason.
 
-    A candidate with a long backlog is still promoted if the source dies, but it is not ready.
+    A replica with a long backlog of unapplied transactions does not count as ready, although it is
+    still promoted if the source dies.
     """
     fit, why = choose(view, judgements, cool_down=cool_down)
     best = next((each for each in judgements if fit and each.address == fit[0]), None)
@@ -142,13 +146,15 @@ def tend(
     ours: frozenset[str],
     before: Facts | None = None,
 ) -> Do:
-    """Decide which step keeps one server in its recorded role.
+    """Decide what the failover guard must do to keep one database server in its recorded role, such
+    as making a restarted replica read-only again.
 
     `ours` contains the addresses and identities of the relay and its sources. `before` is the
     server's state at the previous poll.
     """
     record = view["promotion"]
-    # Leave the server alone if its UUID shows that a different server now has this address.
+    # Take no action if the server's UUID differs from the recorded UUID, because a different
+    # database server now answers at this address.
     if entry.identity not in {"", facts.uuid}:
         return Do.WATCH
     if entry.role == ROLE_SEEDING or entry.is_wiped or facts.is_in_group:
@@ -166,7 +172,8 @@ def tend(
         do = Do.WATCH
     else:
         do = _decide_for_replica(entry, facts, ours)
-        # Move a replica only while the source is healthy, so that the move cannot delay a failover.
+        # Point a replica at another relay node only while the source is healthy, so that this work
+        # cannot delay a failover.
         may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
         links = [
             link for link in list_unreachable_channels(facts) if link.address != view["source"]
@@ -186,32 +193,37 @@ def _decide_for_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do
     is_new_start = facts.started != entry.started
     if not (is_new_start or entry.awaits_opening) or _is_standby(view, facts):
         return Do.WATCH
-    # A source that a guard sees for the first time keeps its settings if it is already in use.
+    # Do not change the semi-sync settings of a source that is already writable when the failover
+    # guard first sees it, because applications are using that server.
     is_found_in_use = facts.is_writable and not entry.started
     if view.get("semi_sync") and not is_found_in_use and _needs_semi_sync(facts):
         return Do.PROTECT
-    # Wait until the relay replicates from the source, which proves that the source has lost no
-    # commits.
+    # Keep a restarted source read-only until the relay replicates from it again. Only then has the
+    # relay verified that the source lost no commits in the restart.
     if view["reach"] != "heard":
         return Do.WATCH
     if facts.is_writable or read_only.is_read_only_by_operator(entry, facts):
         return Do.NOTE_START if is_new_start else Do.WATCH
-    # Keep the server read-only if it may have lost rows in a crash, even though it has all GTIDs.
+    # Keep the source read-only if it may have lost rows in a crash, which can happen even though
+    # its GTID set is complete.
     if entry.suspect:
         return Do.WATCH
-    # Make the source writable only if the leader says whether semi-sync is required, which version
-    # 0.3.0 does not.
+    # Make the source writable only if the cluster's leader reports whether semi-sync is required. A
+    # leader that runs kingbus 0.3.0 does not report that.
     is_told = "semi_sync" in view
     return Do.OPEN if is_told and not facts.loading else Do.WATCH
 
 
 def _is_standby(view: GuardViewData, facts: Facts) -> bool:
-    """Tell whether a read-only source is a replica of another server, and must stay read-only."""
+    """Tell whether the server that the relay reads from is itself a read-only replica of another
+    server. The failover guard must not make such a server writable.
+    """
     evidence = view.get("primary_evidence", "")
     if facts.is_writable or evidence == "promoted":
         return False
-    # The source has written transactions of its own, so ignore replication channels that are
-    # stopped or cannot connect as leftovers.
+    # The server has written its own transactions, so it has been a primary. Treat it as a replica
+    # only if one of its replication channels is running without errors; other channels are
+    # leftovers.
     if evidence == "wrote":
         return any(link.receives != "No" and not link.receive_error for link in facts.links)
     return evidence == "standby" or bool(facts.links)
@@ -219,18 +231,20 @@ def _is_standby(view: GuardViewData, facts: Facts) -> bool:
 
 def _decide_for_lost_source(entry: Instance, facts: Facts) -> Do:
     if entry.started not in {0, facts.started}:
-        # An empty GTID set after a restart means a wipe. A rewind also empties the set for a
-        # moment, but records the start time first.
+        # If the former source has restarted with an empty GTID set, its data was wiped. Undoing its
+        # unreplicated transactions (a rewind) also empties the set briefly, but a rewind records
+        # the server's start time first, and so never gets here.
         return Do.REJOIN if facts.executed else Do.NOTE_WIPE
-    # A rejoin waits until a data import has ended. But this session is an application that is still
-    # writing to the old source, so fence the server.
+    # A session that writes to a former source normally counts as a data import, and delays
+    # reattaching the server as a replica. If the server is writable and still has its binary log,
+    # the writer is probably an application, so make the server read-only at once.
     is_in_use = facts.loading and facts.is_writable and facts.executed != facts.purged
     return Do.FENCE if is_in_use else Do.REJOIN
 
 
 def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
-    """Choose the guard's next step for a replica, or for a former source that is not rejoined
-    automatically.
+    """Choose the failover guard's next action for a replica, or for a former source that is not
+    reattached as a replica automatically.
     """
     links = [link for link in facts.links if channel_connects_to(link, ours)]
     is_former = entry.role == ROLE_FORMER_SOURCE
@@ -241,8 +255,9 @@ def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> 
     if has_restarted and facts.is_writable and "read_only" not in facts.set_by_hand:
         return Do.FENCE
     if links and not entry.held:
-        # With semi-sync on, the applier waits for acknowledgements that nobody sends. The setting
-        # comes from a source's option file, or from a call-off that could not reach the candidate.
+        # Reattach a replica that has source-side semi-sync enabled, because its applier waits for
+        # acknowledgements that nobody sends. The setting comes from an option file written for a
+        # source, or from a cancelled promotion that could not reach this server.
         if facts.semi_sync and facts.semi_sync.lacks_semi_sync_replicas:
             return Do.REJOIN
         if has_restarted and all(link.is_stopped for link in links):
@@ -274,15 +289,16 @@ def _were_gtids_reset(before: Facts, facts: Facts) -> bool:
     """
     if (before.uuid, before.started) != (facts.uuid, facts.started):
         return False
-    # GTIDs have disappeared. Count that as a reset only if other servers' GTIDs are gone too,
-    # because a rewind removes only the server's own.
+    # Some GTIDs have disappeared since the last poll. Count that as a reset only if GTIDs from
+    # other servers are gone too, because undoing a former source's unreplicated transactions
+    # removes only its own GTIDs.
     if subtract_known_gtids(facts, before.executed, facts.executed):
         had, has = (
             count_gtids_of_other_servers(each.uuid, each.executed) for each in (before, facts)
         )
         return has < had or not facts.executed
-    # Loading a dump resets and sets the GTIDs in quick succession, so no poll may have seen them
-    # missing.
+    # Also detect a reset that happened between two polls. Loading a dump clears the GTIDs and then
+    # sets gtid_purged at once, so no poll may have seen an empty set.
     is_stopped = bool(before.links) and not any(link.applies for link in facts.links)
     is_set = before.purged != facts.purged == facts.executed
     return is_stopped and is_set and "super_read_only" not in facts.guards

@@ -1,5 +1,6 @@
-"""The main loop of a guard, which reports to the leader, asks the module `rule` what to do, and
-runs the chosen procedure.
+"""The main loop of the failover guard (`kingbus source guard`). It exchanges state with the
+cluster's leader, decides with the module `rule` whether to promote a replica, and runs the
+promotion.
 """
 
 import threading
@@ -41,10 +42,11 @@ _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardOptions:
-    """The settings of a guard.
+    """The settings of the failover guard (`kingbus source guard`).
 
-    `promotion` and `rejoin` are complete except for the server's address. If `candidates` is empty,
-    the relay's record of instances says which servers may be promoted.
+    `promotion` and `rejoin` are option templates, into which the guard fills the address of the
+    server concerned. `candidates` lists the replicas that may be promoted; if it is empty, the
+    cluster's list of database servers decides.
     """
 
     name: str
@@ -57,9 +59,11 @@ class GuardOptions:
 
 
 class Guard:
-    """Watches one channel, and replaces a lost source.
+    """Watches the database servers of one replication channel, and promotes a replica when the
+    source becomes unreachable.
 
-    `report` receives a line for each change, from any thread.
+    The callback `report` receives a line of text for each change, and may be called from any
+    thread.
     """
 
     def __init__(
@@ -68,7 +72,8 @@ class Guard:
         self._member = member
         self._report = report
         account, self._channel = options.promotion.account, options.rejoin.channel
-        # Every step logs in through this account, so no step can reach an unapproved address.
+        # Add an address check to the MySQL account that the failover guard uses for every login.
+        # The password is then never sent to an address that no administrator has approved.
         policy = replace(account.policy, check_address=self._check_address)
         self._account = replace(account, policy=policy)
         self._options = replace(
@@ -85,18 +90,20 @@ class Guard:
         cluster state that the leader last sent.
         """
         self._lost: tuple[str, float] | None = None
-        """The address of the lost source, and the monotonic time at which this guard first saw it
-        lost.
+        """The address of the source that has become unreachable, and the monotonic time at which
+        the failover guard first noticed that. None while no outage is being timed.
         """
         self._failed: dict[str, float] = {}
-        """When the promotion of each candidate may be tried again."""
+        """For each replica whose promotion has failed, the monotonic time after which the promotion
+        may be tried again.
+        """
         self._said: dict[str, str] = {}
         self._crash: BaseException | None = None
         self._ended = threading.Event()
 
     def run(self) -> None:
-        """Watch the channel until KeyboardInterrupt. Raises AdminApiError if the relay rejects the
-        guard's first report.
+        """Run the failover guard's main loop until KeyboardInterrupt. Raises AdminApiError if the
+        cluster rejects the guard's first status report.
         """
         try:
             while self._crash is None:
@@ -125,8 +132,8 @@ class Guard:
             source = f"the source is {view['source']}; " if view["source"] else ""
             self._say("readiness", source + ready)
             if not view["is_guarded"]:
-                # Ignore a failure here, because the leader reports its cause as an obstacle to
-                # failover.
+                # Tell the cluster that a failover guard is running. A failure is ignored here,
+                # because the leader reports the same cause as an obstacle to failover.
                 with suppress(AdminApiError):
                     self._set_guard_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
@@ -173,8 +180,8 @@ class Guard:
 
     def _is_approved(self, view: GuardViewData, address: str) -> bool:
         approved = view.get("approved")
-        # A leader of version 0.4.0 sends no list of approved addresses, so accept all recorded
-        # ones.
+        # A cluster leader that runs kingbus 0.4.0 sends no list of approved server addresses. In
+        # that case, treat the address of every recorded database server as approved.
         if approved is None:
             approved = list(self._entries(view))
             if record := view["promotion"]:
@@ -197,23 +204,24 @@ class Guard:
         return view | {"obstacle": why}
 
     def _add_unsafe_commits_obstacle(self, view: GuardViewData) -> GuardViewData:
-        """Warn the relay if this guard has seen that the source may have committed without
-        semi-sync; see `witness`.
+        """Block automatic failover if this guard has observed that the source may have committed
+        without semi-sync, because a failover could lose those commits.
 
-        Returns the leader's view of the cluster, with that reason added as an obstacle to failover.
+        Reports the observation to the relay, and returns the leader's cluster state `view` with the
+        observation added as an obstacle. See the module `witness`.
         """
         source, now = view["source"], time.time()
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
-        # Assume that semi-sync is required if the field is missing, as with a leader of version
-        # 0.3.0.
+        # Assume that semi-sync is required if the cluster's leader does not say, as is the case
+        # with kingbus 0.3.0.
         if doubt and view.get("semi_sync", True):
             self._report_unsafe_commits(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
-        # Restart the observation period, because the relay is up and `semi-sync off` can notify it
-        # directly.
+        # Nothing suggests commits without semi-sync, so count the source as safe up to now. The
+        # relay is reachable, so `kingbus semi-sync off` would have notified the relay directly.
         if not doubt:
             self._testimony.change(source, lambda each: each if each.seen else each.settled(now))
         elif view["reach"] == "heard":
@@ -221,8 +229,9 @@ class Guard:
         return view
 
     def _report_unsafe_commits(self, view: GuardViewData, doubt: str) -> None:
-        """Record in the relay's log why commits may not be safe, and then clear the guard's own
-        copy of that reason. Any thread may call this method.
+        """Tell the cluster why the source may have confirmed commits that the relay lacks
+        (`doubt`). Once the cluster has stored the reason, clear this failover guard's local copy.
+        Any thread may call this method.
         """
         source, now = view["source"], time.time()
         try:
@@ -232,16 +241,18 @@ class Guard:
                 seconds=ANSWER_SECONDS_MAX,
             )
         except AdminApiError as error:
-            # A leader of version 0.4.0 cannot store the reason, but checks semi-sync itself once it
-            # reaches the source.
+            # A cluster leader that runs kingbus 0.4.0 cannot store the reason why commits may be
+            # unsafe. That is harmless once the leader reaches the source, because it then checks
+            # semi-sync itself.
             is_too_old = error.status in _REJECTED_HTTP_STATUSES or error.code == NO_SUCH_OPERATION
             if not (is_too_old and view["reach"] == "heard"):
                 return
         self._testimony.change(source, lambda each: each.settled(now))
 
     def _handle_relay_outage(self) -> None:
-        """Tell the watchers that the relay is unreachable, and save any evidence of unsafe commits
-        so that it survives a restart of the guard.
+        """React to an unreachable kingbus cluster: notify the threads that poll the database
+        servers, and save to a file any evidence that the source ran without semi-sync. The evidence
+        then survives a restart of the failover guard.
         """
         for watcher in self._watchers.values():
             watcher.is_relay_away = True
@@ -320,14 +331,17 @@ class Guard:
                     due_at, last = time.monotonic() + pause, news
                     seen = self._testimony.about(entry.address).seen
                     if seen and view["reach"] == "lost" and not watcher.is_relay_away:
-                        # Report from this thread, because the main thread may be promoting.
+                        # Tell the cluster from this polling thread that the source may have
+                        # committed without semi-sync, because the main thread may be busy with a
+                        # promotion.
                         self._report_unsafe_commits(view, seen)
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
     def _is_view_safe_to_act_on(self, view: GuardViewData) -> bool:
-        """Return whether a watcher may act on `view`: the leader must have just confirmed the view,
-        and this guard must not be promoting.
+        """Return whether a thread may change a database server based on the cluster state `view`.
+        The cluster's leader must have just confirmed that state, and this failover guard must not
+        be in the middle of a promotion.
         """
         latest = self._view or view
         keys = "source", "promotion", "maintenance_until"
@@ -350,8 +364,8 @@ class Guard:
         """
         entries, named = self._entries(view), self._options.candidates
         found = [entries.pop(each) for each in named if each in entries]
-        # Instances that are not named as candidates are judged too, because their server versions
-        # matter.
+        # Also judge the database servers that --candidate does not name. They are never promoted,
+        # but their MySQL versions affect which candidate is best.
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
         return [self._watchers[each.address].sight.judged(each) for each in found]
 
@@ -361,8 +375,8 @@ class Guard:
             candidate, why = self._assess_failover_readiness(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = escape_and_truncate(why, 3000)
-            # Send the servers' observed state only to a leader that accepts it, which version 0.3.0
-            # does not.
+            # Include the polled state of the database servers only if the cluster's leader accepts
+            # it. A leader that runs kingbus 0.3.0 does not.
             if "instances" in self._view and not self._said.get("relay"):
                 sights = {each: self._watchers[each].sight for each in self._entries(self._view)}
                 body["facts"] = {
@@ -428,8 +442,9 @@ class Guard:
         try:
             promotion.run()
         except ConcurrentPromotionError:
-            # A competing promotion would be in the log by now, so a slow step must be holding the
-            # candidate's lock. Try another candidate.
+            # Another process holds the promotion lock on this replica, but has recorded no
+            # promotion for several seconds. The lock is probably held by some slow operation, so
+            # try another replica.
             if (
                 not is_begun
                 and self._seconds_since_source_lost(view) > self._options.patience + RETRY_SECONDS
@@ -463,8 +478,8 @@ class Guard:
         )
 
     def _announce_guard_shutdown(self) -> None:
-        """Tell the leader that this guard is stopping. If no guard remains, tell the cluster to
-        stop expecting a guard.
+        """Tell the cluster's leader that this failover guard is stopping. If it was the last guard,
+        also record that automatic failover is no longer expected for this channel.
         """
         self._ended.set()
         with suppress(KingbusError):

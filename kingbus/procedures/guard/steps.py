@@ -1,5 +1,5 @@
-"""Performs the steps that `rule.tend` chooses, either at a server or in the relay's record of that
-server.
+"""Carries out the failover guard's actions on a single database server, such as making it read-only
+or reattaching it as a replica, and updates the cluster's record of that server.
 """
 
 import time
@@ -54,7 +54,8 @@ def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
     `work` uses other sessions.
     """
     done = run_in_daemon_thread(work)
-    # Ignore a lost session. A rewind kills the session, but no promotion runs during a rewind.
+    # Ping the session that holds the named lock, and ignore its loss. Undoing a former source's
+    # transactions kills all sessions, but no promotion can run during that time.
     with suppress(KingbusError):
         while not wait([done], timeout=NAMED_LOCK_TIMEOUT_SECONDS / 3).done:
             server.rows("SELECT 1")
@@ -77,16 +78,16 @@ class GuardStepExecutor:
         self.options = options
         self.may_act = may_act
         self.started = 0
-        """The server's start time, kept here while the relay cannot store it in the instance's
-        `started` field.
+        """The database server's last known start time. It is kept in memory only while the cluster
+        has no record of this server in which to store it.
         """
         self.report = report
         self._failure: tuple[object, str] = None, ""
         self._retry_at = self._pause = 0.0
 
     def take(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> bool:
-        """Perform a step, and return whether it was done. A step that has failed is retried only
-        after a growing pause.
+        """Perform one action of the failover guard on the database server, and return whether it
+        succeeded. An action that has failed is retried only after a growing pause.
         """
         attempt = do, facts.started, facts.guards, view["source"]
         if attempt != self._failure[0]:
@@ -126,8 +127,8 @@ class GuardStepExecutor:
             if view.get("keeps_instances") and self._has_instance_record_changed(view):
                 return
             if do is Do.NOTE_WIPE:
-                # Record a loss of data only if no rejoin is running, because its rewind also resets
-                # the GTIDs.
+                # Mark the server's data as wiped only if nobody holds the rejoin lock. Reattaching
+                # a former source resets its GTIDs too, which would look like a wipe.
                 if server.holds(REJOIN_LOCK):
                     self._update_instance_record(view, entry, is_wiped=True)
                     self.report(f"{entry.address} was wiped, and is left alone")
@@ -140,7 +141,10 @@ class GuardStepExecutor:
 
     @contextmanager
     def _holding_promotion_lock(self) -> Iterator[Server]:
-        """Open a session that keeps the server from being promoted in the middle of a step."""
+        """Open a session that holds the named promotion lock on the database server, so that nobody
+        promotes the server while the block changes it. Raises ConcurrentPromotionError if the lock
+        is taken.
+        """
         with closing(self.options.account.at(self.options.address)) as server:
             if not server.holds(LOCK):
                 raise ConcurrentPromotionError(
@@ -149,7 +153,8 @@ class GuardStepExecutor:
             yield server
 
     def _move_replica_to_other_node(self, view: GuardViewData, facts: Facts) -> None:
-        # Use a short timeout, because the watcher's observations must stay fresh for a failover.
+        # Use a short timeout, because this thread also polls the replica, and a failover needs
+        # recent poll results.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
         stuck = [link.address for link in list_unreachable_channels(facts)]
         nodes = {address: attachment.next_node(sources, address) for address in stuck}
@@ -157,22 +162,23 @@ class GuardStepExecutor:
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
         with self._holding_promotion_lock() as server:
-            # Read the channels again under the lock, because they may have changed since the last
-            # poll.
+            # Read the replication channels again now that the promotion lock is held, because they
+            # may have changed since the last poll.
             for link in list_unreachable_channels(look(server)):
                 if (node := nodes.get(link.address)) and self.may_act(view):
                     stop, change, start = attachment.move_statements(facts.dialect, link.name, node)
                     try:
                         server.perform([stop, change], seconds=STOP_REPLICA_SECONDS_MAX)
                     finally:
-                        # Always restart the channel, because the guard would assume that an
-                        # operator had stopped it.
+                        # Restart replication even if the change failed. Otherwise the failover
+                        # guard would later assume that an operator had stopped the channel, and
+                        # leave it stopped.
                         server.ask(start)
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _has_instance_record_changed(self, view: GuardViewData) -> bool:
-        """Return whether the server's recorded entry has changed since `view` was taken, for
-        example by another guard.
+        """Return whether the cluster's record of this database server has changed since the state
+        `view` was fetched, for example because another failover guard updated it.
         """
         latest = self.member.api.get_instances(channel=self.options.channel, compare=False)
         before, now = (
@@ -186,8 +192,8 @@ class GuardStepExecutor:
     ) -> None:
         facts = look(server)
         if facts.started != started:
-            # Do nothing, because the server has restarted again and the relay has not yet checked
-            # it for lost commits.
+            # Do nothing, because the source has restarted again since the last poll, and the relay
+            # has not yet checked whether that restart lost commits.
             return
         status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         record = status["promotion"]
@@ -219,7 +225,8 @@ class GuardStepExecutor:
         try:
             rejoin.run()
         except (MaybeConfirmedError, RebuildError) as error:
-            # Record the server as wiped if its binary log has no transactions that could be saved.
+            # The former source cannot be reattached automatically. If its binary log is empty,
+            # there are no transactions to rescue, so record its data as wiped.
             if facts.executed == facts.purged:
                 self._update_instance_record(view, entry, is_wiped=True)
             else:

@@ -1,5 +1,7 @@
-"""Shares a guard's observations of semi-sync (`SemiSyncEvidence`) between its threads, and saves
-evidence of unsafe commits in a file across restarts.
+"""Stores the failover guard's observations of whether semi-sync was active at the source.
+
+The observations are shared between the guard's threads. Any sign that the source committed without
+semi-sync is saved in a file, so that it survives a restart of the guard.
 """
 
 import json
@@ -14,8 +16,11 @@ from kingbus.procedures.guard.witness import SemiSyncEvidence
 
 
 class SemiSyncEvidenceFile:
-    """A guard's `SemiSyncEvidence`, backed by a file that exists only while the relay has yet to be
-    told of a possible loss of commits.
+    """Holds the failover guard's observations of semi-sync at the source, for use by several
+    threads.
+
+    If the source may have committed without semi-sync while the relay is unreachable, the
+    observations are also kept in a file until the relay has been told.
     """
 
     def __init__(self, directory: Path, channel: str) -> None:
@@ -27,7 +32,9 @@ class SemiSyncEvidenceFile:
         self._present = self._stored or SemiSyncEvidence()
 
     def about(self, source: str) -> SemiSyncEvidence:
-        """Return what the guard knows about the source at this address."""
+        """Return the observations of semi-sync at the source with this address, or empty evidence
+        if the stored observations concern another server.
+        """
         present = self._present
         return present if present.source == source else SemiSyncEvidence(source=source)
 
@@ -40,7 +47,9 @@ class SemiSyncEvidenceFile:
                     self._path.unlink()
 
     def save(self) -> None:
-        """Write the file if the guard has evidence that must survive a restart. Raises OSError."""
+        """Save the observations to the file if they suggest that the source committed without
+        semi-sync, so that they survive a restart of the failover guard. Raises OSError.
+        """
         with self._lock:
             if self._present != self._stored and self._present.must_survive_restart(time.time()):
                 self._path.write_text(json.dumps(asdict(self._present)))

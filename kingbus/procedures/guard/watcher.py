@@ -33,8 +33,8 @@ RECONNECT_INTERVAL_SECONDS: Final = 10.0
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The longest pause after refused logins, since many of them may lock the account."""
 _VERDICT_CACHE_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
-"""How long the relay's comparison of a candidate is cached, by verdict. Each comparison costs a
-binlog dump at the candidate.
+"""For each verdict, how many seconds to cache the relay's comparison of a replica's history with
+its own. Caching matters because each comparison opens a binlog dump on the replica.
 """
 _REPLICATION_SETTINGS_QUERY: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'gtid_mode', 'server_id',"
@@ -83,10 +83,12 @@ def _is_refused_login(error: KingbusError) -> bool:
 
 
 class Watcher:
-    """Polls one server, and takes the steps that keep it in its recorded role.
+    """Polls one database server for the failover guard, and keeps the server in its recorded role
+    as source or replica.
 
-    Other threads may read `sight`, set `is_doubted` to have the server compared with the relay
-    again, and set `is_relay_away` while the relay does not answer.
+    Other threads may read the latest poll result in `sight`. They may set `is_doubted` to have the
+    server's history compared with the relay's again, and `is_relay_away` while the relay does not
+    answer.
     """
 
     def __init__(self, steps: GuardStepExecutor, testimony: SemiSyncEvidenceFile) -> None:
@@ -136,14 +138,16 @@ class Watcher:
             return pause
         self._refused_pause = POLL_INTERVAL_SECONDS
         if facts.is_full:
-            # Disconnect from a server at max_connections, because `semi-sync off` may need the
-            # connection reserved for administrators.
+            # Disconnect if the server has reached max_connections. This session may occupy the one
+            # connection reserved for administrators, which an operator needs to run `kingbus
+            # semi-sync off` in an emergency.
             self.server.close()
         entry = replace(entry, suspect=entry.suspect or self.sight.suspect)
         do = rule.tend(view, entry, facts, self.sight.ours, self._before)
         if do is not rule.Do.NOTE_WIPE or not is_recorded(view, entry):
-            # Remember this poll for the next comparison, unless the previous poll is still needed
-            # as evidence of a GTID reset.
+            # Keep this poll to compare GTID sets with the next poll. After a detected GTID reset,
+            # keep the older poll instead, so that the reset is detected again until the cluster has
+            # recorded it.
             self._before = facts
         if self.steps.take(do, view, entry, facts):
             return 0.0
@@ -161,8 +165,8 @@ class Watcher:
             self.steps.report(error.explain())
 
     def _observe_source_only(self, entry: Instance) -> float:
-        """Observe semi-sync at a source that the relay does not reach, without taking any step; see
-        `witness`.
+        """Poll only the semi-sync state of the source, and change nothing. This is used while the
+        relay cannot reach the source or is itself down; see the module `witness`.
 
         Returns the seconds until the next poll. Hanging logins would use up the source's
         connections, so a new login is tried only while the relay is down.
@@ -188,16 +192,19 @@ class Watcher:
                 else SEMI_SYNC_POLL_SECONDS
             )
         if facts.is_full:
-            # Disconnect from a server at max_connections, because `semi-sync off` may need the
-            # connection reserved for administrators.
+            # Disconnect if the source has reached max_connections. This session may occupy the one
+            # connection reserved for administrators, which an operator needs to run `kingbus
+            # semi-sync off` in an emergency.
             self.server.close()
         return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
 
     def _record_semi_sync_state(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
-        """Update the guard's record of the source's semi-sync from one poll.
+        """Update the failover guard's evidence of whether semi-sync is active at the source, from
+        one poll.
 
-        While the relay reaches the source (`is_heard`), the relay sees the settings itself, so only
-        a notice of `semi-sync off` counts as evidence of unsafe commits.
+        While the relay is connected to the source (`is_heard`), the relay checks the settings
+        itself. The poll then counts as evidence against semi-sync only if `kingbus semi-sync off`
+        is running at the source.
         """
         if entry.identity not in {"", facts.uuid}:
             return
@@ -232,8 +239,9 @@ class Watcher:
     def _poll_replica(self, view: GuardViewData, entry: Instance) -> Facts:
         if is_due := time.monotonic() >= self._renew_at:
             self._renew_connection()
-        # Avoid asking the relay about a promotable server, because the relay's leader may freeze
-        # together with the source.
+        # Refresh the relay's state only if this replica looks unfit for promotion, or the source
+        # has changed. The request could hang if the cluster's leader freezes together with the
+        # source, and would then delay a failover to a healthy replica.
         is_amiss = is_due and not self.sight.judged(entry).is_promotable
         if is_amiss or self._known.source != view["source"]:
             self._known = self._make_relay_client().state()

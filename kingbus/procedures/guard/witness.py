@@ -1,14 +1,14 @@
-"""Tracks whether the source may have confirmed commits without the relay's knowledge. This module
-does no I/O.
+"""Lets the failover guard track whether the source may have confirmed commits that the relay never
+received. This module does no I/O.
 
-While the relay is down, `semi-sync off` cannot notify it, so the relay's log goes on saying that
-commits are safe. If the source then dies, a failover would lose every commit since. A guard
-therefore watches the source itself, and reports its observations to the relay before it promotes a
-server.
+While the relay is down, an operator may run `kingbus semi-sync off` to unblock the source. The
+relay cannot be notified, and later still believes that it has every confirmed commit. If the source
+then dies, a failover would lose all commits made since. The guard therefore watches the source
+itself, and reports its observations to the relay before it promotes a server.
 
-`semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it changes
-anything. So a guard either sees the announcement, or has had no answer for that long. All times are
-Unix times.
+`kingbus semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it changes
+anything. So the guard either sees the announcement, or has had no answer for that long. All times
+are Unix times.
 """
 
 from dataclasses import dataclass, replace
@@ -27,11 +27,13 @@ SOURCE_UNWATCHED_REASON: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SemiSyncEvidence:
-    """What one guard has observed about semi-sync at the source with the address `source`.
+    """The failover guard's observations of whether semi-sync was active at the source server with
+    the address `source`.
 
-    Up to the time `safe_until`, the source has confirmed no commit without the relay; 0 means that
-    the guard knows nothing yet. `started` is the source's start time as of `safe_until`. `seen`
-    says why the source may have confirmed such commits since.
+    Up to the time `safe_until`, every commit that the source confirmed also reached the relay; 0
+    means that nothing is known yet. `started` is the source's start time as of `safe_until`. `seen`
+    is the reason to believe that semi-sync has been off since, or "". The field names are the keys
+    of a JSON file.
     """
 
     source: str = ""
@@ -46,8 +48,9 @@ class SemiSyncEvidence:
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):
             return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON)
-        # Without the relay, only a restart can switch semi-sync on again. So if it is on and the
-        # source has not restarted, it was on throughout.
+        # While the relay is down, semi-sync that was switched off comes back only through a restart
+        # of the source. So if semi-sync is on and the source has not restarted, it was on all the
+        # time since the last poll.
         if (holds and facts.started == self.started) or self._has_no_observation_gap(now):
             return replace(self, safe_until=now, started=facts.started)
         return self

@@ -30,7 +30,9 @@ def values_identical_sql(column: ExactColumn, one: str, other: str) -> str:
 
 
 def shorten_long_literal(literal: str) -> str:
-    """Replace a long string by its hash, and JSON that is too long for a query by ABSENT."""
+    """Shorten an SQL literal for use in a row comparison query. A long string is replaced by its
+    SHA-224 hash, and an oversized JSON value by the marker for a value that was not logged.
+    """
     if len(literal) <= _UNHASHED_STRING_BYTES_MAX:
         return literal
     if not literal.startswith(("'", "X'")):
@@ -44,10 +46,11 @@ def shorten_long_literal(literal: str) -> str:
 
 
 def fingerprint(column: ExactColumn, value: str) -> str:
-    """Build an SQL expression for a short, comma-free fingerprint of a column or
-    `shorten_long_literal` literal.
+    """Build an SQL expression that reduces `value`, a column name or a literal, to a short
+    fingerprint without commas.
 
-    Values with the same fingerprint count as equal. `value_matches_backup_sql` also accepts a few
+    The fingerprints are used to compare the rows of a restored server with rows from the binlog,
+    and equal fingerprints count as equal values. `value_matches_backup_sql` also accepts a few
     values whose fingerprints differ.
     """
     if value.startswith(_HASHED_VALUE_PREFIX):

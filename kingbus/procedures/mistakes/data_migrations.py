@@ -1,9 +1,11 @@
-"""Finds the data migrations that ran while a mistake's rows were missing or wrong.
+"""Finds data migrations, such as backfills of a new column, that ran after unwanted transactions
+(the "mistake") had deleted or damaged rows of the table.
 
-The log has a backfill's results but not its formula, so kingbus cannot give restored rows the
-values that the backfill would have computed. An undo and a recovery therefore follow one rule: if a
-table's columns changed shortly before or after the mistake, the transactions that filled or rewrote
-those columns depend on the mistake. Other bulk updates of the table cause only a warning.
+The binlog has a backfill's results but not its formula, so kingbus cannot give restored rows the
+values that the backfill would have computed. `kingbus recover undo` and `kingbus recover run`
+therefore follow one rule: if a table's columns changed shortly before or after the mistake, the
+transactions that filled or rewrote those columns depend on the mistake. Other bulk updates of the
+table cause only a warning.
 """
 
 import re
@@ -47,7 +49,9 @@ names are unknown.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataMigration:
-    """A later transaction that may have missed or misread the mistake's rows in `table`."""
+    """A transaction, such as a backfill, that ran after the unwanted transactions. It may have
+    skipped rows of `table` that they had deleted, or used values that they had damaged.
+    """
 
     table: Table
     gtid: str
@@ -60,14 +64,18 @@ class DataMigration:
 
     @property
     def warning(self) -> str:
-        """The description of the migration, followed by the command that shows its transaction."""
+        """The warning that tells the operator about this suspected data migration, including the
+        `kingbus binlog find` command that shows its transaction.
+        """
         return f"{self.text}. See it with: kingbus binlog find --gtid {quote_shell_word(self.gtid)}"
 
 
 class DataMigrationFinder:
-    """Searches the transactions `others` for data migrations. The methods raise KingbusError.
+    """Searches the binlog for data migrations, such as backfills, that ran after the unwanted
+    transactions and may have missed their rows.
 
-    `first` is the mistake's first transaction.
+    `first` is the first unwanted transaction, and `others` is the GTID set to search. The methods
+    raise KingbusError.
     """
 
     def __init__(
@@ -89,10 +97,11 @@ class DataMigrationFinder:
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
     def find(self, course: SchemaHistory, first: FoundTransaction) -> list[DataMigration]:
-        """Find the data migrations of a table in which the mistake deleted or updated rows.
+        """Find the later data migrations, such as backfills, of one table in which the unwanted
+        transactions deleted or updated rows.
 
-        `first` is the mistake's first transaction that changed the table, and the schema history
-        `course` starts there.
+        `first` is the first unwanted transaction that changed the table, and `course` is the
+        table's schema history from then on.
         """
         drops = {
             column.old: self._find_column_drop(course, column.displaced_by.point)
@@ -104,12 +113,12 @@ class DataMigrationFinder:
             found += islice(self._copies_to_other_tables(course, first, drops), 1)
         return found
 
-    # -- updates of the table itself ----------------------------------------------------------
-
     def _find_backfills(
         self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
     ) -> Iterator[DataMigration]:
-        """Yield the first transactions that look like a backfill, or change rows in bulk."""
+        """Yield the earliest transactions after `first` that look like a backfill of a recently
+        altered column, or that update or delete many rows of the table.
+        """
         table, names = course.table, format_table_patterns(course.names)
         assert table is not None
         steps = {
@@ -197,22 +206,22 @@ class DataMigrationFinder:
         return DdlTimeline(logged, ignores_case=self._timeline.ignores_case)
 
     def _find_recently_changed_columns(self, table: Table) -> dict[str, Step]:
-        """Find the columns of a table that changed shortly before the mistake."""
+        """Find the columns of a table that DDL added, redefined or renamed in the 24 hours before
+        the unwanted transactions. Map each column's name to that DDL step.
+        """
         for point in range(self._recent.tables.now):
             if former := self._recent.former(table, point):
                 return _changed_columns(self._recent.course(former, point))
         return {}
 
-    # -- values that may have moved to other tables -------------------------------------------
-
     def _copies_to_other_tables(
         self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
     ) -> Iterator[DataMigration]:
-        """Yield the writes that may have copied the table's values elsewhere, the most likely
-        first.
+        """Yield later transactions that may have copied this table's values into other tables, the
+        most likely first. Such a copy would lack the rows that are being restored.
 
-        Such a write stops the command only if a column was dropped afterwards, because the operator
-        can otherwise repeat the copy.
+        A copy blocks the undo or recovery only if a column of this table was dropped afterwards,
+        because the operator can otherwise repeat the copy.
         """
         assert course.table is not None
         table, drop = course.table, [None, *drops.values()][-1]
@@ -271,14 +280,15 @@ class DataMigrationFinder:
     def _searches_for_filled_tables(
         self, course: SchemaHistory, first: FoundTransaction
     ) -> Iterator[tuple[FoundTransaction, dict[str, str]]]:
-        """Yield a search for each new table, or other table with new columns, that a migration may
-        fill.
+        """Yield a binlog search for each other table into which a data migration may have copied
+        values: tables that were newly created, and tables that got new columns.
 
-        A search consists of the transaction after which to look and the search conditions. A table
-        is new if it had no rows before the mistake.
+        Each search consists of the transaction after which to look and the search conditions. A
+        table counts as new if it had no rows before the first unwanted transaction.
         """
-        # Consider a table from earlier DDL only if it still exists and is in the same schema,
-        # because each table costs a binlog search.
+        # Of the tables created or altered shortly before the unwanted transactions, examine only
+        # those that still exist and are in the same schema, because each table costs one binlog
+        # search.
         earlier = [
             ddl
             for point, ddl in enumerate(self._recent.ddl, 1)
@@ -304,8 +314,8 @@ class DataMigrationFinder:
     def _find_transactions_between(
         self, since: FoundTransaction, until: FoundTransaction | None, limit: int, **conditions: Any
     ) -> list[FoundTransaction]:
-        """Find the first `limit` transactions between `since` and `until` that match the
-        conditions.
+        """Search the binlog for the first `limit` transactions after `since` and before `until`
+        that match the search `conditions`.
         """
         hits = self._history.after(since, self._others, page=limit, **conditions)
         return list(

@@ -14,7 +14,9 @@ class RefusedError(KingbusError):
 
 
 class NoRowsError(RefusedError):
-    """The log has no former row values, because a change to `tables` was logged as a statement."""
+    """A transaction cannot be undone, because it changed `tables` through a logged SQL statement
+    instead of row events, so the binlog lacks the former row values.
+    """
 
     def __init__(self, message: str, tables: Sequence[Table]) -> None:
         super().__init__(message)

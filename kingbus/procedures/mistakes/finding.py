@@ -1,5 +1,5 @@
-"""Asks a node to search its log. This module avoids slow imports, so `binlog find` starts
-quickly.
+"""Sends a search for binlog transactions to a kingbus node. This module avoids slow imports, so
+that `kingbus binlog find` starts quickly.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,10 +22,11 @@ def search(
     *,
     limit: int | None = None,
 ) -> dict[str, Any]:
-    """Run a search on a node, pass each line of the answer to `take`, and return the last line.
+    """Search the binlog on a kingbus node for transactions that match the conditions `given`. Pass
+    each line of the streamed answer to `take`, and return the final summary line.
 
-    Raises KingbusError. The lines are valid only if this function returns, because a node of an
-    earlier version ignores conditions that it does not know.
+    Raises KingbusError. Trust the lines only if this function returns, because a node of an older
+    version silently ignores conditions that it does not know.
     """
     connection = int(given.get("connection", 0)) or None
     too_old = KingbusError(

@@ -83,10 +83,11 @@ class RelayLogClient:
     def select(
         self, selection: Selection, summary: Summary, lacking: GtidSet
     ) -> list[FoundTransaction]:
-        """Find the transactions that match the operator's criteria.
+        """Search the relay's binlog for the transactions that the operator has selected by GTID,
+        time, table or connection.
 
-        `lacking` has the server's GTIDs that the relay has not received. If there are any, only a
-        selection by GTIDs is accepted.
+        `lacking` holds the server's GTIDs that the relay has not received yet. If there are any, a
+        search could miss transactions, so only a selection by GTIDs is accepted.
         """
         if lacking and selection.gtids is None:
             raise KingbusError(
@@ -97,10 +98,10 @@ class RelayLogClient:
         return select(self._api, self._channel, selection, summary)
 
     def among(self, gtids: GtidSet, *, limit: int) -> tuple[list[FoundTransaction], bool]:
-        """Find the oldest `limit` transactions of a GTID set, and tell whether any lie in a gap of
-        the log.
+        """Find the oldest `limit` transactions of a GTID set in the relay's binlog. Also return
+        whether part of the set falls into a gap, a range for which the relay has no binlog files.
 
-        The result is empty if the set is too long to fit into a request.
+        The result is empty if the GTID set is too long to fit into a request.
         """
         text = format_transaction_set(gtids)
         if not 0 < len(text) < _GTID_SET_CHARS_MAX:
@@ -219,7 +220,9 @@ class RelayLogClient:
         return [hit for hit in found if is_logged_after(first, hit)]
 
     def _gtids_after_transaction(self, first: FoundTransaction, executed: GtidSet) -> GtidSet:
-        """Return the GTIDs of `executed` that may have come after the transaction `first`."""
+        """Return the GTIDs in `executed` that may have been logged after the transaction `first`,
+        by removing those that certainly precede it.
+        """
         earlier = GtidSet()
         uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
         earlier.add(uuid, tag, 1, number)
@@ -255,7 +258,9 @@ class RelayLogClient:
     def find_earlier_ddl(
         self, first: FoundTransaction, executed: GtidSet, *, reads_archive: bool
     ) -> list[FoundTransaction]:
-        """Find the DDL before a transaction, from as far back as the log has no gap."""
+        """Find the DDL transactions that precede the transaction `first`, going back as far as the
+        relay has binlog files without a gap. With `reads_archive`, archived files are searched too.
+        """
         files = self._api.get_binlog_files(channel=self._channel)
         starts = [""] if reads_archive else []
         if own := [file for file in files if file["name"] == first["file"]]:
@@ -273,7 +278,7 @@ class RelayLogClient:
         return []
 
     def find_ddl_in_gtid_set(self, gtids: GtidSet) -> list[FoundTransaction]:
-        """Find the DDL among these transactions."""
+        """Search the relay's binlog for the transactions in `gtids` that are DDL statements."""
         asked = _fill_gtid_gaps(gtids)
         found = self._search(kind=DDL, gtid=format_transaction_set(asked))[0] if asked else []
         return [hit for hit in found if is_in_gtid_set(hit, gtids)]
@@ -281,11 +286,12 @@ class RelayLogClient:
     def read_ddl_statements(
         self, found: Sequence[FoundTransaction], schemas: Collection[str]
     ) -> list[LoggedDdl]:
-        """Read the full statements of the DDL transactions that may concern these schemas.
+        """Read from the relay the full text of the DDL transactions `found`, which a binlog search
+        returns only in abbreviated form.
 
-        A search result does not list all tables of a statement that cannot be parsed. So only a
-        CREATE TABLE ... SELECT in another schema is skipped: it may be huge, and its rows show the
-        one table that it changes.
+        Only a CREATE TABLE ... SELECT outside `schemas` is skipped, because it may be huge and its
+        row events show which table it changes. No other statement is skipped, because a search
+        result may not list all tables of a statement that cannot be parsed.
         """
         prefixes = tuple(f"{schema}.".casefold() for schema in schemas)
         near = [

@@ -25,7 +25,9 @@ _LOOKUP_QUERY_CHARS: Final = 500_000
 
 
 class TouchedRow(NamedTuple):
-    """A row before and after the mistake. An empty image means that the row does not exist."""
+    """One row's values before and after the unwanted transactions. An empty image means that the
+    row did not exist at that time.
+    """
 
     former: RowImage
     left: RowImage
@@ -36,8 +38,9 @@ class TouchedRow(NamedTuple):
 
 
 def lookup_column_indexes(shape: TableStructure) -> list[int]:
-    """Return the indexes of the columns by which rows are looked up, or none if a scan is
-    needed.
+    """Return the indexes of the key columns by which a table's rows are looked up on the restored
+    server. Return an empty list if the table must be scanned, because it has no key or a dump may
+    have rounded the key's values.
     """
     places = column_indexes(shape, shape.key)
     return [] if any(shape.columns[at].type in INEXACT_DUMP_TYPES for at in places) else places
@@ -89,9 +92,11 @@ class RowLookup:
     def find_rows_without_parent(
         self, rows: Sequence[TouchedRow], key: ForeignKey
     ) -> Iterator[str]:
-        """Yield a value of a foreign key, from or to this table, that has no parent row.
+        """Yield at most one value of the foreign key `key` for which the restored server has child
+        rows but no parent row. This table may be the key's child or its parent.
 
-        Only the values that the mistake removed from a child or gave to a parent are looked up.
+        Only the values that the unwanted transactions removed from a child row, or gave to a parent
+        row, are checked.
         """
         pairs = list[tuple[RowImage, RowImage]]()
         if key.child == self._shape.table:
@@ -159,10 +164,12 @@ class RowLookup:
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
     def _is_restored_sql(self, row: TouchedRow) -> str:
-        """Build the SQL condition that a row has its former values, or was changed only by a
-        cascade.
+        """Build an SQL condition that is true if the restored server has a row with its values from
+        before the unwanted transactions.
 
-        A cascade is accepted only through a foreign key whose value the mistake did not change.
+        The condition also holds if the row differs only because a foreign key cascaded from a
+        parent row that is gone. That is accepted only for a foreign key whose value the unwanted
+        transactions did not change.
         """
         former, left, shape = row.former, row.left, self._shape
         changed = [at for at, value in enumerate(left) if value != former[at]]

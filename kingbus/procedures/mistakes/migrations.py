@@ -1,4 +1,6 @@
-"""Reads the DDL around a mistake from the relay."""
+"""Reads from the relay the DDL statements that ran before and after the transactions that an undo
+reverts or a recovery skips.
+"""
 
 from bisect import bisect_left
 from collections.abc import Collection, Sequence
@@ -21,10 +23,11 @@ def read_ddl_timeline(
     ignores_case: bool,
     known: Sequence[LoggedDdl] = (),
 ) -> DdlTimeline:
-    """Build the timeline of the DDL around the mistake's transactions `own`, given oldest first.
+    """Read from the relay the DDL statements that may affect the tables of the unwanted
+    transactions `own`, which are given oldest first.
 
-    `names` lists the tables that these transactions change. DDL from before the mistake is read
-    only if it is needed to interpret later DDL and `known` does not supply it.
+    `names` lists the tables that these transactions change. DDL from before them is read only if it
+    is needed to interpret later DDL and `known` does not supply it.
     """
     schemas = {_schema_of(name) for name in names}
     hits, unseen = history.find_later_ddl(own[0], executed)

@@ -1,4 +1,6 @@
-"""Saves rows that the operator has to mend or check by hand."""
+"""Writes a file with the rows that the operator must check or repair by hand after an undo or a
+recovery.
+"""
 
 import json
 import os
@@ -28,10 +30,11 @@ def write_rows_to_json_file(purpose: str, rows: Iterable[Mapping[str, object]]) 
 def list_rows_needing_backfill(
     shape: TableStructure, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
 ) -> Iterator[dict[str, object]]:
-    """Yield a record for each row of a table that data migrations have missed, if there were any.
+    """Yield the table name, the key and the columns to fill for each restored row that a later
+    backfill has missed. Yield nothing if none of the `migrations` concerns this table.
 
     Each of the `rows` maps column names to SQL literals. In a table without a key, all values
-    identify the row.
+    together identify the row.
     """
     own = [each for each in migrations if each.table == shape.table]
     columns = sorted({name for each in own for name in each.columns})

@@ -41,8 +41,9 @@ _KEPT_TRANSACTION_FIELDS: Final = ("gtid", "position", "size", "time", "server_i
 _HARMLESS_WARNINGS: Final = frozenset(
     {SearchWarningCode.XA_ROLLED_BACK, SearchWarningCode.XA_PREPARED, SearchWarningCode.NOT_LOGGED}
 )
-"""The search warnings that do not make a selection uncertain. Each XA transaction reports its own
-outcome, and `NOT_LOGGED` is only a hint.
+"""The warnings of a binlog search that do not mean that matching transactions may have been missed.
+The XA warnings are covered by checking each found XA transaction's outcome, and `NOT_LOGGED` is
+only advice.
 """
 _FIND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
@@ -114,8 +115,8 @@ def select(
 
 
 def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> None:
-    """Raise KingbusError if a search's warning, even of an unknown kind, makes the selection
-    uncertain.
+    """Raise KingbusError if the final line of a binlog search (`last`) has a warning which means
+    that matching transactions may have been missed. A warning of an unknown kind counts too.
     """
     uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
     for warning in last.get("warnings", uncoded):

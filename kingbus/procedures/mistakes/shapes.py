@@ -236,8 +236,10 @@ class Catalogue:
         return "" if is_harmless else "which may be a stored function that changes rows"
 
     def describe_rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
-        """Return why a rollback may not revert what triggers write for these changes, or an empty
-        string.
+        """Return why rolling back changes to `table` might not revert everything that its triggers
+        write, for example to a MyISAM table. Return an empty string if a rollback is safe.
+
+        `kinds` are the kinds of row changes (insert, update, delete) that would fire triggers.
         """
         # With enforce_gtid_consistency, MySQL refuses a statement that could change both
         # transactional and non-transactional tables.

@@ -1,8 +1,9 @@
-"""Calls off a promotion, and restores the servers to their earlier state.
+"""Cancels ("calls off") an unfinished promotion of a replica to source, and restores the database
+servers to their earlier state.
 
-The relay's log is authoritative: once it says `calling-off`, the relay can no longer switch to the
-candidate. The promotion's record holds the old source's earlier settings, so any command can call
-the promotion off, not only the command that began it.
+The cluster's record of the promotion is authoritative: once it says `calling-off`, the relay can no
+longer switch to the replica. That record also holds the old source's earlier settings, so any
+command can cancel the promotion, not only the command that began it.
 """
 
 from collections.abc import Callable
@@ -40,7 +41,9 @@ from kingbus.state.promotion import (
 from kingbus.texts import quote_shell_word
 
 LOCK: Final = "kingbus_promotion"
-"""The named lock that a command or guard holds at the candidate while promoting it."""
+"""The name of the MySQL lock (GET_LOCK) that a command or the failover guard holds on a replica
+while promoting that replica to source.
+"""
 _CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
 _RESTORE_WAIT_SECONDS: Final = 8
 LOGIN_SECONDS: Final = 2.0
@@ -54,8 +57,8 @@ def call_off(
     *,
     only_if_abandoned: bool = False,
 ) -> list[str]:
-    """Call off the unfinished promotion, and return notes for the operator. Raises KingbusError on
-    failure.
+    """Cancel the unfinished promotion of a replica, restore the servers' earlier settings, and
+    return notes for the operator. Raises KingbusError on failure.
     """
     data = member.api.get_binlog_syncer_status(channel=channel).get("promotion")
     if data is None or data["state"] not in OPEN:
@@ -97,8 +100,8 @@ def call_off(
 
 
 def _may_still_be_running(candidate: Server, relay: Relay) -> bool:
-    """Return whether a command may still be running the promotion. If the candidate answers the
-    relay but not this host, assume so.
+    """Return whether another process may still be promoting the replica `candidate`, as shown by
+    its promotion lock. If the relay can reach the replica but this host cannot, assume so.
     """
     try:
         return not candidate.holds(LOCK)
@@ -117,18 +120,19 @@ def restore(
     reopened: Callable[[str], None],
     suspect: Callable[[Server, Facts], str],
 ) -> list[str]:
-    """Undo the promotion's changes at the servers, and return notes about servers that could not be
-    restored.
+    """After a cancelled promotion, restore the old source's and the replica's earlier settings.
+    Return notes about servers that could not be restored.
 
-    `confirm` raises if another promotion has begun since. `reopened` receives the address of each
-    server that is writable again, and `suspect` returns why a server may have lost rows. Raises
-    ServerError if a server refuses, so that the promotion stays unfinished for another attempt.
+    The callback `confirm` raises if another promotion has begun since. `reopened` receives the
+    address of each server that is writable again, and `suspect` returns why a server may have lost
+    rows. Raises ServerError if a server refuses, so that the promotion stays unfinished for another
+    attempt.
     """
     notes = []
     for before in record.fenced:
         if relay.is_changed and before.address == relay.former:
-            # Leave this server read-only, because it had stopped being the source before the
-            # promotion began.
+            # Leave this server read-only. The relay had already switched away from it before the
+            # cancelled promotion began, so it is not the source.
             continue
         is_former = before.address == relay.former
         if is_former and relay.is_rolled_back:
@@ -149,10 +153,12 @@ def restore(
 
 
 def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
-    """Take the call-off lock at the server, and check that no later promotion has begun.
+    """Take the named lock for cancelling a promotion on the database server, and call `confirm` to
+    check that no newer promotion has begun.
 
-    This keeps a caller that was suspended from undoing a later promotion. While the caller holds
-    the lock, nobody else completes the call-off, and a long suspension ends the caller's session.
+    This keeps a process that was suspended for a while from undoing a newer promotion. While the
+    process holds the lock, nobody else completes the cancellation, and a long suspension makes its
+    session time out.
     """
     if not server.holds(_CALL_OFF_LOCK_NAME, seconds=_RESTORE_WAIT_SECONDS):
         raise ConcurrentPromotionError(
@@ -194,8 +200,11 @@ def _restore_writability(
 def _resume_candidate_replication(
     candidate: Server, record: PromotionRecord, relay: RelayState, report: Callable[[str], None]
 ) -> None:
-    """Return the candidate to its work as a replica. A temporary channel that was added for
-    catching up is kept.
+    """After a cancelled promotion, make the replica replicate as before: switch off the semi-sync
+    that the promotion enabled, and restart its stopped I/O threads.
+
+    If the promotion added a temporary replication channel to the relay, that channel is kept
+    instead.
     """
     state = look(candidate)
     if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:

@@ -1,5 +1,5 @@
-"""The checks that refuse a promotion. They do no I/O, and run before every step, including the
-first.
+"""The safety checks for promoting a replica to source. They do no I/O, and run before every step of
+a promotion, including the first.
 """
 
 from collections.abc import Iterator
@@ -41,15 +41,18 @@ _UNREACHABLE_SOURCE_HINT: Final = (
 
 
 def check(scene: PromotionSnapshot) -> None:
-    """Raise PromotionError if the promotion must not go on."""
+    """Raise PromotionError if continuing to promote the replica would be unsafe, for example
+    because the old source cannot be made read-only or commits would be lost.
+    """
     old, relay = scene.old, scene.relay
     check_candidate(scene)
-    # If an earlier promotion could not make its candidate writable, abandon that server only for a
-    # candidate that has nearly caught up.
+    # An earlier promotion may have switched the relay to a server that it then failed to make
+    # writable. Give up that server only if this replica has nearly caught up.
     is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CAUGHT_UP_LAG_SECONDS
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
-    # A source that is back, even read-only, is better than a candidate that may need minutes to
-    # catch up, since a guard makes the source writable.
+    # Abort an automatic failover if the old source is reachable again, even if it is read-only. The
+    # failover guard makes that server writable quickly, whereas the replica may need minutes to
+    # catch up.
     if scene.by_guard and is_back and old.state is not None and not _stays_read_only(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
     if _would_fence_hide_restart(scene):
@@ -93,11 +96,12 @@ def _stays_read_only(scene: PromotionSnapshot) -> bool:
 
 
 def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
-    """Return whether a fence would let a later call-off make a suspect source writable.
+    """Return whether making the old source read-only now could let a later cancellation make it
+    writable, although it may have lost rows in a crash.
 
-    This happens if the record says that the source was writable, but the source has since restarted
-    read-only. After a fence, a call-off would assume that the promotion had set read-only, and undo
-    it. A new promotion records the source's current state instead.
+    This happens if the promotion recorded the source as writable, but the source has since
+    restarted read-only. A cancellation would assume that the promotion had set read-only, and
+    revert that. A fresh promotion records the source's current state instead.
     """
     old, record = scene.old, scene.relay.promotion
     if (
@@ -113,16 +117,18 @@ def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
 
 
 def check_candidate(scene: PromotionSnapshot) -> None:
-    """Raise PromotionError if the candidate is unfit, regardless of the old source's state."""
+    """Raise PromotionError if the replica is unfit to become the source, regardless of the old
+    source's state.
+    """
     new = scene.new
     if new.unlogged and scene.upstreams and not is_candidate_already_promoted(scene):
-        # Refuse a candidate that does not log replicated changes, because the relay would miss its
-        # primary's last transactions.
+        # Refuse a replica that has log_replica_updates off. The last transactions of its own
+        # primary would be missing from its binary log, and so would never reach the relay.
         _, reason, hint = unlogged(new)
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in list_relay_or_source_channels(scene))
-    # The leader checks the other fields of the candidate's recorded entry when the promotion
-    # begins.
+    # Judge the replica with a minimal record. The cluster's leader checks the remaining fields of
+    # the server's real record when the promotion begins.
     entry = Instance(
         address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
     )
@@ -151,8 +157,8 @@ def _tolerated_candidate_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
     if is_candidate_already_promoted(scene):
         yield from set(Flaw) - {Flaw.UNSUPPORTED, Flaw.PRIVILEGES, Flaw.PLUGIN}
     elif scene.relay.is_changed and record is not None and record.state == PROMOTION_SWITCHED:
-        # Tolerate these flaws once the relay has switched to the candidate, because a refusal would
-        # leave every server read-only.
+        # Once the relay has switched to the promoted replica, tolerate its replication filters,
+        # skipped errors and delay. Refusing the promotion now would leave every server read-only.
         yield from (Flaw.FILTERS, Flaw.LOG_FILTERS, Flaw.SKIPS, Flaw.DELAYED)
 
 

@@ -1,4 +1,6 @@
-"""`source failover --wait`: changes the relay's source, and does nothing at the servers."""
+"""Implements `kingbus source failover --wait`, which switches the relay to a new source server once
+that server has caught up. It changes no settings on the database servers.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -12,23 +14,25 @@ from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, Re
 from kingbus.texts import quote_shell_word
 
 POLL_SECONDS = 1.0
-"""The pause between polls of the candidate. It is long because the relay compares transactions for
-each poll.
+"""The pause between checks of whether the new source has caught up. It is long, because each check
+makes the relay compare the server's transactions with its own.
 """
 SWITCH_LAG_SECONDS_MAX: Final = 2
 """The largest replication lag at which the relay switches to a new source. The new source catches
 up while the relay waits for it.
 """
 PULL_SECONDS_MAX = 30.0
-"""How long the command waits for the relay's first session with the new source before it runs the
-hook.
+"""After a failover, how long to wait for the relay to start replicating from the new source. The
+operator's hook command runs only once that has happened.
 """
 
 
 class RelayFailover:
-    """Polls one candidate until it is ready, and then switches the relay to it.
+    """Waits until a replica has caught up, and then makes that replica the relay's source, without
+    changing any server's settings.
 
-    `attach` is called once if the candidate is behind and does not replicate from the relay.
+    The callback `attach` is called once if the replica is behind and does not replicate from the
+    relay.
     """
 
     def __init__(
@@ -97,8 +101,8 @@ class RelayFailover:
         return self._describe_candidate(found)
 
     def _compare_candidate_with_relay(self) -> CandidateData:
-        """Ask the relay to compare the candidate with its log. Raises KingbusError if the candidate
-        is unfit.
+        """Ask the relay to compare the transactions of the prospective new source with its own.
+        Raises KingbusError if that server is unfit to become the source.
         """
         found = self._request.compare(self._member.api)
         if found["verdict"] == "unfit":

@@ -1,5 +1,5 @@
-"""Performs a promotion in a loop: observes the relay and the servers, asks `steps` for the next
-step, and executes that step.
+"""Promotes a replica to source. A loop observes the relay and the database servers, asks the module
+`steps` for the next step, and executes that step.
 """
 
 import time
@@ -66,32 +66,36 @@ from kingbus.texts import instance_add_command
 
 ANSWER_SECONDS_MAX: Final = 10.0
 REATTACH_AFTER_IDLE_SECONDS: Final = 2.0
-"""How long a candidate may receive nothing before it is attached to the relay again.
+"""How long the replica being promoted may receive nothing before it is attached to the relay again.
 
 The limit doubles with each new attachment, because a large event shows no progress while it
 arrives.
 """
 FINISH_GRACE_SECONDS: Final = 30.0
-"""The time granted for finishing after the change of source, even past the timeout, because no
-server is writable until then.
+"""The minimum time that a promotion gets to finish once the relay has switched to the new source,
+even beyond the operator's timeout. No server accepts writes until the promotion has finished.
 """
 CANDIDATE_SILENCE_SECONDS: Final = 5.0
 """How long an automatic failover waits for a candidate replica that no longer answers."""
 NO_PROGRESS_TIMEOUT_SECONDS: Final = 10.0
 """How long an automatic failover waits for a candidate replica that answers but applies nothing."""
 RELAY_OUTAGE_WAIT_SECONDS: Final = 10.0
-"""How long a guard's promotion waits for an unreachable relay. A leader election takes less time
-than this.
+"""How long an automatic failover waits for an unreachable kingbus cluster before suspending the
+promotion. The time is longer than a Raft leader election.
 """
 APPLY_RATE_WINDOW_SECONDS: Final = 2.0
-"""The time over which the candidate's progress is measured."""
+"""The length of the window over which a promotion measures how many transactions per second the
+replica applies.
+"""
 
 
 class _RelayOutageError(ConcurrentPromotionError):
-    """A guard suspends its promotion without undoing it, because the relay is down.
+    """The failover guard suspends a promotion without undoing it, because the kingbus cluster is
+    down.
 
-    An operator may run `semi-sync off` meanwhile. Only the guard's main loop checks for evidence of
-    that, so the main loop decides whether the promotion continues.
+    An operator may run `kingbus semi-sync off` during the outage, after which a failover could lose
+    commits. Only the guard's main loop detects that, so the main loop decides whether the promotion
+    continues.
     """
 
 
@@ -115,13 +119,15 @@ class PromotionOptions:
 
 
 class Promotion:
-    """One run of a promotion. All methods block. `report` receives a line for each step."""
+    """Promotes one replica to source, step by step. All methods block. The callback `report`
+    receives a line of text for each step.
+    """
 
     def __init__(
         self, member: Member, options: PromotionOptions, report: Callable[[str], None]
     ) -> None:
         self.notes: list[str] = []
-        """What is left for the operator to do."""
+        """Messages that tell the operator what remains to be done by hand after the promotion."""
         self._member = member
         self._options = options
         self._report = report
@@ -133,15 +139,17 @@ class Promotion:
         self._old_reporter = SightingReporter(member, options.request.channel)
         self._new = options.account.at(self._to, seconds=ANSWER_SECONDS_MAX)
         self._olds: dict[str, OldSource] = {}
-        """The servers to be fenced, by address: the relay's former source and the candidate's
-        upstream servers.
+        """The servers that the promotion must make read-only, by address: the relay's old source,
+        and any other primaries from which the promoted replica replicates.
         """
         self._former = ""
         self._upstreams: list[str] = []
         self._scene: PromotionSnapshot | None = None
         self._done: set[tuple[StepKind, str]] = set()
         self._undo: list[str] = []
-        """The statements that restore the candidate's earlier state."""
+        """The SQL statements that revert this run's changes to the replica being promoted. They are
+        shown to the operator if the promotion fails.
+        """
         self._may_be_changed = False
         self._has_changed = False
         self._was_refused = False
@@ -155,7 +163,9 @@ class Promotion:
         self._abandons = False
         self._was_unprotected: bool | None = None
         self._created = ""
-        """The name of the temporary replication user that this run created at the relay, or ""."""
+        """The name of the temporary user with which the replica being promoted replicates from the
+        relay to catch up, or "" if this run has created no such user.
+        """
         self._progress: object = None
         self._origin: str | None = None
         self._loop = Loop(member, options.seconds, report)
@@ -237,16 +247,19 @@ class Promotion:
                 self._options.by_guard
                 and time.monotonic() - self._observed_at > CANDIDATE_SILENCE_SECONDS
             ):
-                raise  # Give up on this server, so that the guard can try another candidate.
+                # The replica has not answered for too long. Give up, so that the failover guard can
+                # promote another replica.
+                raise
             return str(error)
 
     def _check_progress(self, scene: PromotionSnapshot, why: str) -> None:
-        """Raise PromotionError if a guard's candidate makes no progress, so that the guard can try
-        the next candidate.
+        """During an automatic failover, raise PromotionError if the replica being promoted has made
+        no progress for too long, so that the failover guard can try the next replica.
         """
         is_stuck = self._observed_at - self._progress_at > NO_PROGRESS_TIMEOUT_SECONDS
-        # Keep waiting for a backlog on a temporary channel: giving up would remove the channel, and
-        # one long transaction would never be applied.
+        # Do not give up on a replica that is applying transactions from the temporary channel that
+        # this promotion added. Giving up would remove that channel, so a single long transaction
+        # would never finish.
         has_backlog = not self._attachments and any(
             link.has_backlog for link in list_relay_or_source_channels(scene)
         )
@@ -256,14 +269,14 @@ class Promotion:
                 f"{self._to} has made no progress for {NO_PROGRESS_TIMEOUT_SECONDS:.0f} s: {why}"
             )
 
-    # -- the record -------------------------------------------------------------------------
-
     def _record_promotion_start(self, scene: PromotionSnapshot) -> PromotionRecord:
-        """Record the promotion in the relay's log, before anything is changed at a server."""
+        """Record in the cluster's Raft log that the promotion has begun, before anything is changed
+        on a database server.
+        """
         relay, last = scene.relay, scene.relay.promotion
         if is_candidate_already_promoted(scene) and (last is None or last.state not in OPEN):
-            # The candidate is already in use as the source, so only the old source remains to be
-            # handled.
+            # The server is already in use as the source, so record no new promotion in the cluster.
+            # This run only has to deal with the old source.
             self._record = PromotionRecord(
                 state=PROMOTION_DONE, replaces=relay.former, candidate=self._to
             )
@@ -291,8 +304,8 @@ class Promotion:
         return self._record
 
     def _follow(self, last: PromotionRecord | None) -> None:
-        """Adopt the promotion's latest record from the relay's log. Raises PromotionError if
-        somebody else has called this promotion off.
+        """Update this run's copy of the promotion record from the cluster's latest record `last`.
+        Raises PromotionError if another process has cancelled the promotion.
         """
         if self._record is None or not self._record.id:
             return
@@ -309,15 +322,13 @@ class Promotion:
         self._record = self._records.advance(self._record, state)
 
     def _pass_point_of_no_return(self) -> None:
-        """Record that the promotion can no longer be called off.
+        """Record in the cluster that the promotion can no longer be cancelled.
 
-        The relay's change of source normally records this. This method is needed if the relay
-        pulled from the candidate from the start.
+        Switching the relay to the new source normally records this. This method covers the case in
+        which the relay was already replicating from the promoted server when the promotion began.
         """
         if self._record is not None and self._record.state == PROMOTION_BEGUN:
             self._advance(PROMOTION_SWITCHED)
-
-    # -- observing --------------------------------------------------------------------------
 
     def _observe_relay_and_servers(self) -> PromotionSnapshot:
         relay, new = self._relay.state(), look(self._new)
@@ -347,8 +358,9 @@ class Promotion:
             and is_wiped(relay, old.state)
         ):
             old = OldSourceState(reach=Reachability.GONE, address=old.address)
-        # Check the old source's semi-sync only once, before making it read-only changes those
-        # settings.
+        # Check only at the first poll whether the old source may have run without semi-sync after a
+        # restart. Making that server read-only later changes the settings on which the check
+        # relies.
         if old.state is not None and self._was_unprotected is None:
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
@@ -411,15 +423,17 @@ class Promotion:
             channel_connects_to(e, relay.own) for e in old.state.links
         ):
             return False
-        # A guard has just failed to promote that server, and a hanging statement of that attempt
-        # may still hold the lock.
+        # An automatic failover takes over without the promotion lock, because its own failed
+        # attempt may have left a hanging statement that still holds the lock. A manual run must get
+        # the lock.
         return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
 
     def _was_source_lost_safely(self, relay: RelayState) -> bool:
-        """Return whether the old source became unreachable while semi-sync ensured that the relay
-        had all its confirmed commits.
+        """Return whether the old source became unreachable while semi-sync guaranteed that the
+        relay had all its confirmed commits.
 
-        A guard assumes this until it begins the promotion, at which point the relay confirms it.
+        The cluster answers this when the promotion is recorded. Until then, an automatic failover
+        assumes that the answer is yes.
         """
         if self._record is not None:
             return self._record.is_cut_off
@@ -436,11 +450,12 @@ class Promotion:
         return (count - had) / (now - since) if now > since else 0.0
 
     def _fetch_candidate_verdict(self, relay: RelayState, new: Facts) -> Judgement:
-        """Return the relay's judgement of the candidate.
+        """Return the relay's verdict on whether the replica being promoted has caught up and can
+        become the source.
 
-        Each judgement makes the relay compare transactions, which the change of source does again.
-        So after the first judgement, the relay is asked only while the candidate lags or there is
-        an error.
+        Each request makes the relay compare transactions, and the switch to the new source repeats
+        that comparison anyway. So after the first request, the relay is asked only while the
+        replica lags or there is an error.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
         if (
@@ -486,14 +501,15 @@ class Promotion:
             self._has_changed = self._may_be_changed = True
             self._loop.grant(FINISH_GRACE_SECONDS)
 
-    # -- steps ------------------------------------------------------------------------------
-
     def _take(self, step: Step, scene: PromotionSnapshot) -> str:
-        """Perform a step. Return "" on success, or a description of what to wait for."""
+        """Perform one step of the promotion, and remember that it was done. Return "" on success,
+        or a description of what to wait for.
+        """
         names = [link.name for link in step.links] or [step.old.address if step.old else ""]
         marks = {(step.kind, name) for name in names}
         if marks <= self._done:
-            # Wait before repeating a step, so that a step without effect also ends at the deadline.
+            # This step has already run once. Pause before repeating it, which also checks the
+            # deadline, so that a step without effect cannot loop forever.
             repeated = f"the step {step.kind.name.lower()} has to be repeated"
             self._check_progress(scene, repeated)
             self._loop.wait(repeated)
@@ -590,8 +606,9 @@ class Promotion:
     def _record_settings_before_fence(
         self, source: OldSource, state: Facts, scene: PromotionSnapshot, *, is_primary: bool
     ) -> None:
-        """Record the server's settings before it is fenced, and the scheduled events that must run
-        at the candidate.
+        """Before a promotion makes an old source read-only, store that server's settings in the
+        cluster, so that a cancellation can restore them. Also store its enabled scheduled events,
+        which must move to the new source.
         """
         assert self._record is not None, "it begins before the first step"
         is_first = all(before.address != state.address for before in self._record.fenced)
@@ -605,8 +622,8 @@ class Promotion:
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
                 rights.check(server, rights.MOVE_EVENTS_PRIVILEGES)
-        # Tell the relay each time before the source is made read-only, because a restart may have
-        # cleared a read-only setting that an operator made.
+        # Report the source's current read-only setting to the relay every time before making the
+        # source read-only. A restart may have cleared a read-only setting that an operator made.
         if state.address == scene.relay.source:
             self._relay.note_fence(scene.relay, state)
         if is_first:
@@ -717,8 +734,6 @@ class Promotion:
                     statements.remove_source_list_statement(name, self._relay.group_name)
                 )
 
-    # -- the end ----------------------------------------------------------------------------
-
     def _finish_promotion(self, scene: PromotionSnapshot) -> None:
         assert self._record is not None, "it begins before the first step"
         schedule = self._record.schedule
@@ -767,8 +782,9 @@ class Promotion:
         # Drop all connections, because an interrupt may have left one in the middle of a statement.
         self._disconnect()
         call_off = f"`{self._options.account.command('call-off')}`"
-        # If the relay's new source still replicates from its own primary, the promotion can be
-        # undone even after the change of source.
+        # Decide whether the promotion can still be cancelled. That is possible before the relay has
+        # switched to the new source, and even afterwards while that server still replicates from
+        # its own primary.
         is_open = record.state == PROMOTION_BEGUN and (
             not self._may_be_changed or bool(self._upstreams)
         )
@@ -786,8 +802,9 @@ class Promotion:
             return [f"{changed} to {self._to}: {ways}"]
 
         def confirm() -> None:
-            # If the relay did not record the call-off, ignore its errors and rely on this run's own
-            # record.
+            # If the cancellation could not be recorded in the cluster, the cluster is probably
+            # unreachable. Ignore API errors in that case, and rely on this process's own copy of
+            # the promotion's state.
             with nullcontext() if is_recorded else suppress(AdminApiError):
                 self._records.check_is_latest_promotion(record)
 

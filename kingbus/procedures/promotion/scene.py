@@ -38,13 +38,14 @@ class StepKind(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionSnapshot:
-    """All observations from which a promotion decides its next step.
+    """The observed state of the relay and the database servers, from which the promotion of a
+    replica decides its next step.
 
+    `new` is the replica being promoted, and `old` is the relay's source before the switch.
+    `upstreams` are other primaries from which the replica was replicating when the run began.
     `done` holds the steps that this run has taken, each with the name of its channel or server, or
-    "". `is_starved` means that the candidate has neither received nor applied anything for some
-    time. `is_late` means that half of the timeout has passed. `old` is the relay's source before
-    the change. `upstreams` are the servers that `list_channels_to_other_primaries` selected when
-    the run began.
+    "". `is_starved` means that the replica has neither received nor applied anything for some time.
+    `is_late` means that half of the timeout has passed.
     """
 
     relay: RelayState
@@ -78,8 +79,8 @@ class PromotionSnapshot:
 
 
 def is_candidate_already_promoted(scene: PromotionSnapshot) -> bool:
-    """Return whether the candidate is already promoted, so that applications may be writing
-    there.
+    """Return whether the server being promoted already acts as the source, so that applications may
+    be writing to it: the relay has switched to it, it is writable, and it no longer replicates.
     """
     return (
         scene.relay.is_changed and not scene.new.guards and not list_relay_or_source_channels(scene)
@@ -149,9 +150,10 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
         return None
     known = [] if scene.relay.former_semi_sync is None else [scene.relay.former_semi_sync]
     if scene.is_cut_off:
-        # The old source's commits were safe. Ignore its current settings, which a restart may have
-        # weakened.
-        if scene.by_guard:  # a guard replaces only a source whose commits could not time out
+        # The old source was lost while semi-sync protected its commits. Use its semi-sync settings
+        # from that time, because a restart may have weakened its current settings.
+        # An automatic failover replaces only a source whose semi-sync wait could not time out.
+        if scene.by_guard:
             known = [
                 each for each in known if blocks_commits_at_least(each, SAFE_TIMEOUT_SECONDS_MIN)
             ]
@@ -163,17 +165,14 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
     return next((settings for settings in known if settings.get("enabled") == "ON"), None)
 
 
-# -- the candidate's channels ---------------------------------------------------------------
-
-
 def list_channels_to_other_primaries(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
-    """Return the replication channels of the server being promoted that lead to another primary
-    than the relay's source. The promotion replaces those primaries too.
+    """Return the replication channels over which the server being promoted replicates from a
+    primary other than the relay's source. The promotion must make those primaries read-only too.
 
-    If the candidate has a channel to the relay or its sources, any channel to an unknown server
-    carries other data. An earlier run leaves only such channels behind. So if the candidate is
-    already the relay's source, only its default channel counts, and even that does not once the
-    candidate has replaced another source and is writable.
+    A channel to an unknown server counts only if it is the server's only channel; otherwise it is
+    assumed to carry unrelated data. An earlier run of the promotion removes all channels except the
+    unrelated ones. So once the relay has switched to this server, only its default channel can
+    count, and not even that one if the server has replaced another source and is writable.
     """
     links = [link for link in new.links if not _is_channel_to_relay(relay, link)]
     if listed := [link for link in links if channel_connects_to(link, relay.upstream)]:
@@ -189,8 +188,10 @@ def list_channels_to_other_primaries(relay: RelayState, new: Facts) -> tuple[Rep
 
 
 def list_unclassified_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
-    """Return the candidate's channels for which it is unclear whether they lead to its primary or
-    to an unrelated source.
+    """Return the replication channels of the server being promoted that might lead either to its
+    primary or to an unrelated source.
+
+    This is unclear only if none of the server's channels leads to the relay or to a known source.
     """
     if list_relay_or_source_channels(scene) or any(
         kind is StepKind.DETACH for kind, _ in scene.done

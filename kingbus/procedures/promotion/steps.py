@@ -58,8 +58,9 @@ class Step:
 def next_step(scene: PromotionSnapshot) -> Step:
     """Decide what a promotion does next. Raises PromotionError if waiting would not help."""
     check(scene)
-    # After the change of source, a running receiver proves that the candidate is reachable, and may
-    # occupy the account's only connection.
+    # Wait if the relay cannot query the server being promoted, unless the relay already replicates
+    # from that server. Replication proves that the server is reachable, and may be using the only
+    # connection that the relay's MySQL account is allowed.
     if scene.verdict.verdict == "unreachable" and not _is_relay_reading_candidate(scene):
         return Step(StepKind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
@@ -143,9 +144,6 @@ def _next_step_after_switch(scene: PromotionSnapshot) -> Step:
     return Step(StepKind.OPEN if new.guards or new.persisted else StepKind.DONE)
 
 
-# -- the old source -------------------------------------------------------------------------
-
-
 def _has_live_upstream(scene: PromotionSnapshot) -> bool:
     """Return whether an old source still answers, so that the candidate's direct channel to it may
     deliver more transactions.
@@ -166,10 +164,11 @@ def _old_source_fence_step(scene: PromotionSnapshot) -> Step | None:
 
 
 def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
-    """Return the next step to fence the candidate's upstream servers and collect their last
-    transactions, or None if that is done.
+    """Return the next step for the other primaries from which the promoted replica replicates: make
+    them read-only, and wait until the replica has their last transactions. Return None if that is
+    done.
 
-    The relay does not pull from those servers, so the candidate's own channel must fetch all their
+    The relay does not replicate from those servers, so the replica's own channels must fetch the
     transactions.
     """
     had = scene.relay.executed.union(scene.new.executed)
@@ -227,8 +226,9 @@ def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
         is_close = (
             verdict.seconds_behind is not None and verdict.seconds_behind <= CAUGHT_UP_LAG_SECONDS
         )
-        # Stop waiting for a small lag once half of the timeout has passed, because a replica that
-        # is slower than the source catches up only after the writes have stopped.
+        # Make the old source read-only once the replica has nearly caught up, or once half of the
+        # timeout has passed. A replica that is slower than the source catches up only after the
+        # writes have stopped.
         is_due = is_close or (scene.is_late and not scene.is_starved)
         if not (flows and is_due and _can_apply_within_outage(scene, verdict.missing)):
             return _lag_wait_step(scene)
@@ -262,8 +262,8 @@ def _gtids_only_at_old_source(scene: PromotionSnapshot) -> GtidSet:
     if old is None or scene.accepts_loss or are_extra_commits_unconfirmed(scene):
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
-        # Report nothing as missing, because the old source has reused GTIDs and the relay cannot
-        # replicate from it any more.
+        # The old source has lost transactions and then reused their GTIDs for new ones. The relay
+        # cannot replicate from it any more, so there is nothing to wait for.
         return GtidSet()
     return subtract_known_gtids(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
@@ -296,9 +296,6 @@ def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
         hint="add --accept-loss to go on without them, or get them first: "
         f"kingbus source failover --to {quote_shell_word(scene.old.address)}",
     )
-
-
-# -- the candidate's channels ---------------------------------------------------------------
 
 
 def _has_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
@@ -398,9 +395,6 @@ def _lag_wait_step(scene: PromotionSnapshot) -> Step:
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
         parts += [str(link.receive_error)] if link.receive_error else []
     return Step(StepKind.WAIT, "; ".join(parts))
-
-
-# -- semi-sync ------------------------------------------------------------------------------
 
 
 def _enable_semi_sync_step(scene: PromotionSnapshot) -> Step | None:

@@ -57,11 +57,12 @@ _VARIABLE_ORIGIN_BY_NAME: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerInspection:
-    """One server, as the operator's login sees it.
+    """The settings and accounts of one database server, as `kingbus doctor` reads them with the
+    operator's MySQL login.
 
     `checks` are the results of `kingbus source check`. `persisted` names the variables that SET
-    PERSIST has stored, which take precedence over `my.cnf`. `relay_accounts` are the accounts with
-    the name of the relay's user, as far as the login may see them.
+    PERSIST has stored, which take precedence over `my.cnf`. `relay_accounts` holds the grants of
+    the accounts that have the relay's MySQL user name, as far as the login may see them.
     """
 
     facts: Facts

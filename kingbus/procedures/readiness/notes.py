@@ -1,5 +1,5 @@
-"""Warns of a candidate that could not be promoted, so that the operator can fix it before a
-failover is needed.
+"""Builds warnings about replicas that could not be promoted to source, so that the operator can fix
+them before a failover is needed.
 """
 
 from collections.abc import Iterator
@@ -26,7 +26,9 @@ promotion repairs them.
 
 
 def candidate_warnings(member: Member, channel: str, account: Account) -> list[str]:
-    """Return a note for each obstacle to the promotion of any recorded candidate."""
+    """Check every replica that is registered as a failover candidate, and return a warning for each
+    problem that would prevent its promotion to source.
+    """
     entries: list[Instance] = []
     with suppress(KingbusError):
         entries = roles.entries(member, channel)
@@ -39,8 +41,8 @@ def candidate_warnings(member: Member, channel: str, account: Account) -> list[s
 
 
 def server_warnings(member: Member, channel: str, account: Account, address: str) -> list[str]:
-    """Return a note for each obstacle to the promotion of one server, which need not be
-    recorded.
+    """Return a warning for each problem that would prevent promoting the server at `address` to
+    source. The server need not be registered with the cluster.
     """
     entry = None
     with suppress(KingbusError):

@@ -29,10 +29,11 @@ variables itself.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Remedies:
-    """The lines for the section `[mysqld]`, and the statements for an administrator's session.
+    """The fixes that `kingbus doctor` recommends for one server: lines for the `[mysqld]` section
+    of `my.cnf`, and SQL statements for an administrator to run.
 
-    `restart_for` names the options that take effect only with a restart. `on_command_line` names
-    those that the server's command line sets, where a line of `my.cnf` cannot override them.
+    `restart_for` names the options that take effect only after a restart. `on_command_line` names
+    the options that are set on the server's command line, where `my.cnf` cannot override them.
     """
 
     my_cnf: Sequence[str] = ()

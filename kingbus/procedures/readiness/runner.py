@@ -1,5 +1,6 @@
-"""Inspects the recorded servers of a channel, and judges whether the site is ready for each use of
-kingbus. This module changes no server.
+"""Implements `kingbus doctor --as USER`: inspects the registered database servers of a channel, and
+judges whether they are ready for relaying, semi-sync, failover and undo. This module changes no
+server.
 """
 
 from collections.abc import Sequence
@@ -34,7 +35,9 @@ COMPARE_SECONDS_MAX: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReadiness:
-    """The readiness of one recorded server. `version` is empty if the server could not be read."""
+    """The result of `kingbus doctor` for one registered database server. `version` is empty if the
+    server could not be read.
+    """
 
     address: str
     role: str
@@ -57,8 +60,8 @@ class Readiness:
 
     @property
     def has_obstacles(self) -> bool:
-        """Whether any step or any server has an obstacle. An unready candidate counts even if
-        another candidate is ready.
+        """Whether `kingbus doctor` has found a blocking problem for any feature or on any server. A
+        replica that cannot be promoted counts even if another replica can.
         """
         is_ready = all(each.is_ready for each in self.steps)
         return not is_ready or any(obstacles(each.shortfalls) for each in self.servers)

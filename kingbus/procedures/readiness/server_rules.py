@@ -38,7 +38,9 @@ from kingbus.statements.statement import Table
 from kingbus.texts import instance_add_command, source_reseeded_command, without_backticks
 
 MISSING_PRIVILEGE_CODES: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
-"""The codes of flaws that concern the privileges of the promoting user, not the server itself."""
+"""The codes of promotion obstacles that depend on the privileges of the MySQL user who promotes,
+rather than on the state of the server.
+"""
 
 _READ_ACCOUNTS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
@@ -63,8 +65,9 @@ the source. At other servers they are only advice.
 _SKIPPED_SETTING_WARNINGS: Final = frozenset(
     {"tls", "semi_sync", "replication_group", *_DURABILITY_VARIABLES}
 )
-"""The warnings of `source check` to skip, because they would describe the operator's connection or
-other code judges them better.
+"""The warnings of `kingbus source check` that `kingbus doctor` does not repeat. The TLS warning
+would describe the operator's connection instead of the relay's, and the other settings have more
+precise checks of their own.
 """
 
 
@@ -119,8 +122,9 @@ def list_unmet_candidate_needs(
     known = {each.flaw.value for each in flaws}
     if not facts.grants.satisfies_needs(rights.ALWAYS, facts.dialect):
         known |= MISSING_PRIVILEGE_CODES
-    # Add the leader's own verdict, because only the leader has compared the server's history with
-    # the relay's and knows the guards' privileges.
+    # Also report the cluster leader's verdict on this replica. Only the leader has compared the
+    # replica's transaction history with the relay's, and knows the privileges of the failover
+    # guard's MySQL user.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
         shortfalls.append(Shortfall(step=Step.FAILOVER, text=text, action=row["hint"]))
@@ -140,7 +144,9 @@ def list_unmet_candidate_needs(
 
 
 def list_plain_replica_advice(found: ServerInspection) -> list[Shortfall]:
-    """List advice for a server that is never promoted, but that guards keep replicating."""
+    """List the recommendations of `kingbus doctor` for a replica that is never promoted, but whose
+    replication the failover guard keeps running. None of them blocks a feature.
+    """
     shortfalls = [
         *_check_waiting_applier(found.facts),
         *_check_privileges(found.facts, Step.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES),
@@ -170,9 +176,6 @@ def _obstacle_to_unmet_requirement(obstacle: Obstacle, found: ServerInspection) 
     if obstacle.flaw is Flaw.UNLOGGED:
         return replace(shortfall, options={found.facts.unlogged: "ON"})
     return shortfall
-
-
-# -- settings -------------------------------------------------------------------------------
 
 
 def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Shortfall]:
@@ -226,7 +229,9 @@ def _check_source_is_writable(facts: Facts) -> Iterator[Shortfall]:
 
 
 def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
-    """Advise `read_only = ON`, unless the server shows that it was started with that."""
+    """Recommend `read_only = ON` in `my.cnf`, so that the server does not accept writes right after
+    a restart. Yield nothing if an option file or the command line already sets that.
+    """
     facts, configured = found.facts, {Origin.OPTION_FILE, Origin.COMMAND_LINE}
     if any(found.origin_of(name) in configured for name in facts.guards):
         return
@@ -244,13 +249,14 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
     )
 
 
-# -- semi-sync ------------------------------------------------------------------------------
-
-
 def _check_acknowledgements(
     found: ServerInspection, status: SyncerStatusData
 ) -> Iterator[Shortfall]:
-    """Find what would keep the relay from logging in, or from acknowledging the commits."""
+    """Yield the problems at the source that would undermine semi-sync with the relay.
+
+    These are other semi-sync replicas that could acknowledge commits in the relay's place, and a
+    relay user that could not log in once waiting commits fill max_connections.
+    """
     facts, semi_sync = found.facts, found.facts.semi_sync
     # Check for other semi-sync replicas only while the relay's semi-sync is off. Once it is on, the
     # relay reports that problem itself.
@@ -325,9 +331,6 @@ def _check_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
             action=instance_add_command(facts.address),
             options={facts.semi_sync.variable("enabled"): "OFF"},
         )
-
-
-# -- logins ---------------------------------------------------------------------------------
 
 
 def _check_address_approved(row: InstanceData) -> Iterator[Shortfall]:

@@ -1,5 +1,5 @@
-"""The steps in which a site adopts kingbus (relay, semi-sync, failover, undo), and the verdict on
-each. This module does no I/O.
+"""Defines the features that `kingbus doctor` checks (relaying, semi-sync, failover, undo), and
+derives a verdict for each feature from the unmet requirements. This module does no I/O.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,9 +30,10 @@ _PREREQUISITE_STEPS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shortfall:
-    """A requirement of a step that a server or the relay does not meet.
+    """A requirement for a feature, such as failover, that `kingbus doctor` found unmet at a
+    database server or at the relay.
 
-    If `is_advice` is set, the shortfall does not block the step. The fix consists of the `my.cnf`
+    If `is_advice` is set, the problem does not block the feature. The fix consists of the `my.cnf`
     lines in `options`, the privileges in `needs`, the SQL in `statements`, and the instruction in
     `action`.
     """
@@ -48,9 +49,10 @@ class Shortfall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepVerdict:
-    """Whether a site is ready for one step, such as semi-sync or failover.
+    """The verdict of `kingbus doctor` on whether the servers are ready for one feature, such as
+    semi-sync or failover.
 
-    `detail` says why the site is not ready, or else whether the step is in use.
+    `detail` says why they are not ready, or else whether the feature is in use.
     """
 
     step: Step
@@ -71,10 +73,10 @@ def judge_readiness_by_step(
     of_candidates: Mapping[str, Sequence[Shortfall]],
     usage: Mapping[Step, str],
 ) -> list[StepVerdict]:
-    """Judge whether the site is ready for each step. One candidate without an obstacle is enough
-    for a failover.
+    """Judge for each feature (relaying, semi-sync, failover, undo) whether the relay and the
+    database servers meet its requirements. One promotable replica is enough for failover.
 
-    `usage` provides the detail text for each step that is ready.
+    `usage` provides the detail text for each feature that is ready.
     """
     found: dict[Step, StepVerdict] = {}
     for step in Step:

@@ -11,7 +11,9 @@ from kingbus.procedures.readiness.shortfalls import Shortfall, Step
 from kingbus.texts import quote_shell_word, without_backticks
 
 _SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT_RISK_CODE)
-"""The prefixes of the receiver's problem codes that concern semi-sync."""
+"""The prefixes of the problem codes in the relay's status that concern semi-sync with the
+source.
+"""
 
 
 def list_unmet_relay_requirements(

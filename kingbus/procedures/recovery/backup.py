@@ -57,8 +57,8 @@ mysqldump write the GTID set.
 _BINLOG_FILE_NAME_REGEX: Final = r"[^\s'\"]+\.\d{6,20}"
 _SET_GLOBAL_PREFIX_REGEX: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
 _GTID_PURGED_PATTERN: Final = re.compile(
-    # The `+`, which adds the set to the server's own, is either in a separate comment or inside the
-    # string.
+    # A dump may write a `+` before the GTID set, which appends the set to gtid_purged. The `+`
+    # appears either in a versioned comment of its own or inside the quoted string.
     rf"{_SET_GLOBAL_PREFIX_REGEX}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
 )
 _GTID_SLAVE_POS_PATTERN: Final = re.compile(
@@ -139,13 +139,13 @@ class BackupError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupState:
-    """The contents of a backup: a GTID set, or else everything before a binlog position of the
-    source.
+    """Describes which transactions a backup contains: either the GTID set `gtids`, or everything
+    before a binlog `file` and `position` of the source.
 
-    `claimed` is the GTID set that a dump sets on the server that loads it, if that set may be too
-    large. `doubt` is a warning that says why the dump may differ from its set. `tables` lists a
-    dump's tables with their row counts, if they were counted. `schemas` lists the schemas of a
-    physical backup.
+    `claimed` is the GTID set that loading the dump sets as gtid_purged, if that set may list more
+    than the dump contains. `doubt` is a warning about why the dump may not match its GTID set.
+    `tables` lists a dump's tables with their row counts, if they were counted. `schemas` lists the
+    schemas of a physical backup.
     """
 
     gtids: GtidSet | None = None
@@ -154,8 +154,8 @@ class BackupState:
     claimed: GtidSet | None = None
     doubt: str = ""
     may_be_ahead: bool = field(default=False, compare=False)
-    """Whether the dump may contain later changes, because it does not show that it used one
-    snapshot.
+    """Whether the dump may contain changes beyond its GTID set, because nothing shows that it was
+    taken from one consistent snapshot.
     """
     written_at: float = field(default=0.0, compare=False)
     tables: Mapping[Table, int | None] | None = None
@@ -191,12 +191,13 @@ def parse_backup_text(text: str) -> BackupState | None:
 
 
 def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
-    """Interpret a mysqldump whose GTID_PURGED is `gtids` and appears at the offset `at` in the
-    text.
+    """Determine which transactions a mysqldump contains, given the GTID_PURGED value `gtids` found
+    at the offset `at` in its text.
 
-    Versions 5.7.36 to 5.7.40 read the set after the tables, by which time the source may have
-    written more. A binlog position is read under the dump's initial lock. If the dump has a
-    position, a set at its start was read under that lock too.
+    mysqldump 5.7.36 to 5.7.40 read that value after the tables, so it may list transactions that
+    the dump lacks. The dump's binlog position, which is read under the initial lock, is then used
+    instead; without a position, BackupError is raised. A value at the start of a dump that also has
+    a position was read under the same lock, and is reliable.
     """
     by = _MYSQLDUMP_VERSION_PATTERN.search(text, 0, _DUMP_HEADER_CHARS_MAX)
     version = parse_server_version(by[1]).numbers if by is not None else ()
@@ -338,8 +339,9 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     if is_dump(head) and not has_end_mark(head):
         doubts.append("the dump is compact and has no end mark, so it may have been cut off")
     if counter is not None and counter.keyless and found.may_be_ahead:
-        # Only tables without a key matter: with a key, a row event that is applied twice stops the
-        # server or changes nothing.
+        # A dump without a consistent snapshot may already contain changes that the recovery applies
+        # again. Warn only about tables without a primary key, where that silently duplicates rows.
+        # With a key, the repeated event stops replication or changes nothing.
         doubts.append(
             f"{escape_and_truncate(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}"
         )

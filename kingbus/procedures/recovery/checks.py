@@ -1,7 +1,8 @@
-"""Checks that a server can be recovered: it must not be in use, nor in a state that could fail.
+"""The safety checks that run before a point-in-time recovery changes the restored server. The
+server must not be in use, and its settings and GTID set must allow a correct recovery.
 
-This module does no I/O. Each refusal is one sentence, with a solution as its hint. A recovery
-changes nothing before these checks have passed.
+This module does no I/O. Each check raises an error with a one-sentence message and a hint on what
+to do.
 """
 
 from collections.abc import Collection, Mapping
@@ -102,7 +103,9 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
 
 
 def check_gtids_cover_data(status: TargetStatus) -> None:
-    """Raise TargetError if the server may contain more than its GTID set."""
+    """Raise TargetError if the restored server may contain transactions that its GTID set does not
+    list, which the recovery would then apply a second time.
+    """
     if not status.tables:
         return
     if not status.executed:
@@ -207,9 +210,10 @@ def check_earlier_skipped_gtids(
 
 
 def is_left_out(applied: Mapping[str, bool | None]) -> bool:
-    """Tell whether the unwanted transactions in the server's GTID set were certainly left out.
+    """Tell whether the unwanted transactions that the restored server counts as executed were
+    certainly skipped, rather than applied.
 
-    `applied` says for each of them whether it was applied, with None for unknown. Raises
+    `applied` says for each such GTID whether the server applied it, with None for unknown. Raises
     TargetError if any was applied.
     """
     if there := [gtid for gtid, was_applied in applied.items() if was_applied]:
@@ -235,8 +239,8 @@ def check_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> 
 
 
 def check_no_local_writes(status: TargetStatus) -> None:
-    """Raise TargetError if the server has logged its own transactions since a run was
-    interrupted.
+    """Raise TargetError if the restored server has written transactions of its own since an earlier
+    run of the recovery was interrupted.
     """
     if own := locally_written_gtids(status):
         dialect = Dialect.of(status.flavor, status.version)
@@ -308,12 +312,12 @@ def locally_written_gtids(status: TargetStatus) -> GtidSet:
 def check_matches_backup(
     status: TargetStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
 ) -> None:
-    """Raise TargetError if the server counts more transactions as executed than its backup
-    contains.
+    """Raise TargetError if the restored server's GTID set lists transactions that its backup does
+    not contain.
 
-    This happens if the dump `claimed` more, or if the server found the binary logs of an earlier
-    server and treats them as its own. A server that an earlier run has brought to `end` also has
-    more, and is accepted.
+    This happens if the dump's GTID_PURGED (`claimed`) lists too much, or if the server has adopted
+    the binary logs of an earlier installation. A server that an earlier recovery has already
+    brought to the target `end` is accepted.
     """
     if has_interrupted_recovery(status):
         return
@@ -340,7 +344,8 @@ def check_matches_backup(
 
 
 def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
-    """Return the statements that set the server's GTID set to the backup's, if the two differ.
+    """Return the SQL statements that give the restored server the GTID set of its backup, or an
+    empty list if no change is needed.
 
     The statements delete the server's binary log. Raises TargetError if the server has transactions
     beyond the backup, other than those that it wrote while loading the backup.
@@ -362,7 +367,9 @@ def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
 
 
 def _empty_backup_error(status: TargetStatus) -> TargetError:
-    """Build the error for an empty backup set, which an unset variable in a script can cause."""
+    """Build the error for a restored server that has tables although the backup's GTID set is
+    empty. A likely cause is an unset shell variable in `--backup-gtids "$SET"`.
+    """
     return TargetError(
         f"the server has {status.tables} tables, but the given backup contains nothing",
         hint="give the GTID set that the backup contains",
@@ -376,5 +383,6 @@ def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     dialect = Dialect.of(status.flavor, status.version)
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
     setting = f"SET GLOBAL {variable}={quoted(format_gtid_set(backup))}"
-    # MariaDB refuses to reset a binary log that it does not have.
+    # Omit RESET MASTER on a MariaDB server whose binary log is disabled, because the statement
+    # would fail there.
     return [dialect.forget, setting] if status.has_binlog or not dialect.is_mariadb else [setting]

@@ -34,7 +34,10 @@ def select_renames_to_follow(
 def _rename_pairs(
     renamed: Mapping[Table, Table], tables: Collection[Table]
 ) -> list[tuple[Table, Table]]:
-    """List the name pairs of a RENAME TABLE, first moving aside any of `tables` that has a target
+    """List the (old name, new name) pairs of a RENAME TABLE statement that performs the renames in
+    `renamed`.
+
+    If one of the existing `tables` already has a new name, that table is first moved to a temporary
     name.
     """
     aside = {
@@ -110,11 +113,11 @@ def cautions(
     unapplied: Collection[str],
     renamed: Mapping[Table, Table],
 ) -> Iterator[str]:
-    """Warn of what the source would lose or get wrong if the tables were copied back.
+    """Yield warnings about data or definitions that the source would lose if the recovered `tables`
+    were dumped from the restored server and loaded into the source.
 
-    `unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`.
-
-    `renamed` are the source's later renames that the commands do not follow.
+    `unapplied` names the definitions whose DDL the recovery skipped, such as `trigger shop.stamp`.
+    `renamed` holds the source's later table renames that the copy commands do not follow.
     """
     if renamed:
         steps = _rename_pairs(renamed, restored.tables_and_sequences())

@@ -71,7 +71,9 @@ def truncation_reason(head: str, tail: str) -> str:
     if (
         _SAVE_CHARSET_STATEMENT in head[:_DUMP_HEADER_CHARS_MAX]
         and _RESTORE_CHARSET_STATEMENT not in tail
-    ):  # --skip-comments
+        # This is a dump made with --skip-comments, so its final SET statement is the only end
+        # marker.
+    ):
         return "it does not set back the settings that it changes at its beginning"
     line = tail.rstrip().rpartition("\n")[2]
     return "" if line.endswith(";") or line.startswith("--") else "it ends inside a statement"

@@ -1,7 +1,8 @@
-"""Decides whether a server provably contains a backup, and whether its binary log may be deleted.
+"""Decides whether a restored server really contains the backup that the operator named, and whether
+its binary log may safely be deleted before a recovery.
 
-This module does no I/O. A GTID set alone proves nothing: a dump sets it first, even if loading the
-rest fails, and a wrong port may lead to a server with a history of its own.
+This module does no I/O. The server's GTID set alone proves nothing: a dump sets gtid_purged first,
+even if loading the rest fails, and a mistyped port may lead to an unrelated server.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -35,15 +36,17 @@ def match_dumped_table_names(
 def check_dumped_tables_exist(
     dumped: Collection[Table], there: Collection[Table], backup: GtidSet
 ) -> None:
-    """Raise TargetError unless the restored server has all tables of the dump. `there` lists the
-    dumped tables that were found on the server.
+    """Raise TargetError unless every table in the dump (`dumped`) exists on the restored server.
+    `there` lists the dump's tables that were found on that server.
     """
     if missing := [str(table) for table in dumped if table not in there]:
         raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
 
 
 def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
-    """Raise TargetError unless the server has as many rows as the dump."""
+    """Raise TargetError unless `table` has the same number of rows on the restored server (`found`)
+    as in the dump (`dumped`).
+    """
     if dumped != found:
         raise _backup_mismatch_error(
             f"{escape_and_truncate(str(table))} has {found:,} "
@@ -74,8 +77,8 @@ def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
 
 
 def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
-    """Return the transactions that a reset would delete from the server's binary log or GTID
-    set.
+    """Return the GTIDs that would be lost by resetting the restored server's binary log (RESET
+    MASTER): those in its binlog files, and those that the server wrote itself.
     """
     return status.executed.subtract(status.purged).union(locally_written_gtids(status))
 
@@ -91,7 +94,8 @@ def is_older_than_backup(status: TargetStatus, backup: GtidSet) -> bool:
 def may_reset_binlog(
     status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
 ) -> bool:
-    """Tell whether the server's binary log contains nothing but the loading of the backup.
+    """Tell whether the restored server's binary log may be deleted, because it contains nothing but
+    the statements that loaded the backup.
 
     `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
     `is_untouched` means that the server's own transactions changed only system tables.
@@ -108,8 +112,9 @@ def may_reset_binlog(
 
 
 def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> str:
-    """Raise TargetError unless the operator has named the GTIDs that a reset deletes. Return a
-    warning.
+    """Before the restored server's binary log is reset, raise TargetError unless `--discard-gtids`
+    (`discarded`) names exactly the GTIDs that the reset deletes. Otherwise return a warning for the
+    final report.
     """
     logged = gtids_lost_by_reset(status) or status.executed
     named = format_gtid_set(logged)
@@ -130,10 +135,11 @@ def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> 
 def cascaded_tables(
     changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
 ) -> list[str]:
-    """List the tables that the left-out transactions may have changed through foreign keys.
+    """List the child tables that the transactions skipped by a recovery may have changed through
+    cascading foreign keys. Such changes have no row events.
 
-    Such changes have no row events. `keys` has the kind of change, the parent and the child of each
-    foreign key that sets values.
+    `changes` maps each kind of change to the tables that it was made in. Each item of `keys` is a
+    kind of change, a parent table and the child table to which that change cascades.
     """
     return sorted(
         {str(child) for kind, parent, child in keys if str(parent) in changes.get(kind, ())}

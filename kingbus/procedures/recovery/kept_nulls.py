@@ -1,4 +1,6 @@
-"""Finds the NULLs that a mistake removed from columns that were made NOT NULL afterwards."""
+"""Detects a conflict that can stop a recovery: a skipped transaction had removed NULL values from a
+column, and a later ALTER TABLE makes that column NOT NULL.
+"""
 
 from collections.abc import Callable
 
@@ -46,8 +48,8 @@ class RemovedNullScanner(TransactionReader):
                         row.get(at, b"") is None for row in split_raw_row_values(mapped, event)[0]
                     )
             elif not (column.old or first.is_generated or first.is_nullable is False):
-                # The deleted rows missed any backfill of the added column, so they would have NULL
-                # there.
+                # The column was added after these rows were deleted. If the recovery keeps the
+                # rows, no backfill reaches them, so they hold NULL in the new column.
                 has_null = kind == DELETE and first.default in {"", NULL}
             if has_null:
                 self.found[key] = required[0][0]

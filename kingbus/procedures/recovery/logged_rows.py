@@ -1,8 +1,9 @@
-"""Derives the state of rows at a GTID set from the transactions just before and after the set.
+"""Derives from the binlog which values some sample rows must have on a restored server, given that
+server's GTID set.
 
-At the set, a row equals the after-image of its last earlier change and the before-image of its
-first later change. If a statement may have changed rows without row events, nothing is derived for
-the affected tables.
+A row must equal the after-image of its last change within the GTID set, and the before-image of its
+first change beyond the set. If a statement may have changed rows without row events, no rows are
+sampled from the affected tables.
 """
 
 from collections.abc import Callable, Iterator
@@ -41,9 +42,10 @@ Key = tuple[str, ...]
 
 @dataclass(slots=True, kw_only=True)
 class LoggedRow:
-    """A row's state at the GTID set, according to the transaction `gtid`.
+    """The values that one row must have on the restored server, according to a row event of the
+    transaction `gtid`.
 
-    An empty image means that the row does not exist.
+    An empty `image` means that the row must not exist.
     """
 
     shape: TableStructure
@@ -69,11 +71,12 @@ class LoggedRow:
 
 
 class BinlogRowSampler(TransactionReader):
-    """Samples rows from the transactions before a GTID set, and from those after it once `is_later`
-    is set.
+    """Collects sample rows from the binlog, for checking that a restored server's data matches its
+    GTID set.
 
-    `shape_of` returns a table's definition on the server, or None if the table is not to be
-    compared. The methods raise MalformedEventError.
+    First feed the transactions just before the server's GTID position, then set `is_later` and feed
+    the transactions after it. `shape_of` returns a table's definition on the server, or None if the
+    table is not to be compared. The methods raise MalformedEventError.
     """
 
     def __init__(
@@ -209,11 +212,12 @@ class BinlogRowSampler(TransactionReader):
 
 
 def with_comparable_key(shape: TableStructure) -> TableStructure | None:
-    """Return the table definition with a `key` by which rows can be compared, or None if there is
-    none.
+    """Return the table's definition with a `key` that can match binlog rows to the rows of a
+    restored server, or None if no columns are suitable.
 
-    The key's columns must change only through logged events, and must survive a dump exactly. If no
-    unique key qualifies, all qualifying columns serve as the key, and `key_index` is empty.
+    A suitable column is never changed by an unlogged foreign key cascade, and survives a logical
+    dump exactly, unlike FLOAT or JSON. If the table's unique key is unsuitable, all suitable
+    columns serve as the key, and `key_index` is empty.
     """
     unsure = {each.name.lower() for each in shape.columns if each.type in INEXACT_DUMP_TYPES}
     unsure |= _columns_set_by_cascades(shape)
@@ -227,10 +231,11 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
 
 
 def is_row_state_certain(row: LoggedRow) -> bool:
-    """Tell whether the log proves the row's state, which an unlogged cascading delete may prevent.
+    """Tell whether the binlog proves that a sampled row must be present, or must be absent, on the
+    restored server.
 
-    Without a unique key the log can only prove that a row exists, because a deleted row may have a
-    duplicate.
+    A cascading delete is not logged, and may have removed the row unnoticed. In a table without a
+    unique key only presence can be proved, because a deleted row may have a duplicate.
     """
     if not (row.shape.key_index or row.image):
         return False
@@ -239,7 +244,11 @@ def is_row_state_certain(row: LoggedRow) -> bool:
 
 
 def lookup_values(row: LoggedRow, image: RowImage) -> RowImage:
-    """Return the values by which to look up an image of a row; only its key for an empty image."""
+    """Return the column values with which to look up the row image `image` on the restored server.
+
+    If the image is empty because the row does not exist, only the key's values are filled in.
+    Columns that a foreign key cascade may change are left out.
+    """
     key, unlogged = (
         dict(zip(row.shape.key, row.key, strict=True)),
         _columns_set_by_cascades(row.shape),

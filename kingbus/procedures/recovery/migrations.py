@@ -1,8 +1,8 @@
-"""Finds the schema and data migrations that a recovery applies to tables whose changes it leaves
-out.
+"""For a recovery that skips transactions (`--without`), finds the later schema changes and
+backfills of the tables that those transactions changed.
 
-A node does not know table definitions. They are read from the restored server, which also has those
-of tables that are older than the log.
+The relay does not know table definitions. They are read from the restored server, which also knows
+the tables that were created before the stored binlog begins.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -42,8 +42,8 @@ from kingbus.texts import escape_and_truncate
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Migrations:
     earlier: Sequence[LoggedDdl] = ()
-    """The server's CREATE TABLE statements and the DDL from there to the mistake; empty if the
-    server is past the mistake.
+    """The restored server's CREATE TABLE statements, followed by the DDL that the recovery applies
+    before the first skipped transaction. Empty if the server is already past a skipped transaction.
     """
     doubts: Sequence[tuple[str, str]] = ()
     """The columns that are narrowed or converted after the skipped transactions, each as the DDL's
@@ -115,8 +115,8 @@ def read_migrations(
         course = timeline.course(table, timeline.ddl_position_of(hit))
         columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
         former = [each.name for each in columns if each.is_named]
-        # The server's definition fits an older row only if the server has applied no DDL since that
-        # row.
+        # The restored server's table definition can name the columns of an older row event only if
+        # the server has applied none of the DDL that followed that event.
         is_unaltered = all(
             is_in_gtid_set(timeline.ddl[it.point].found, ahead) for it in course.steps
         )
@@ -175,7 +175,9 @@ def read_migrations(
 
 
 def _schema_histories(timeline: DdlTimeline, names: set[str]) -> list[SchemaHistory]:
-    """Return the schema histories of the tables that have had these names since the mistake."""
+    """Return the DDL history of each table that has had one of these `names` at any time since the
+    first skipped transaction.
+    """
     courses: dict[Table, SchemaHistory] = {}
     tables = [Table(*name.split(".", 1)) for name in sorted(names)]
     for point in range(timeline.start, timeline.tables.now + 1):
@@ -197,7 +199,12 @@ def _ddl_makes_column_not_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
 def _read_create_table_statements(
     target: Target, tables: set[Table], ahead: DdlTimeline
 ) -> Iterator[LoggedDdl]:
-    """Yield the server's CREATE TABLE for these tables by any name, as if it were logged first."""
+    """Yield the restored server's CREATE TABLE statement for each of `tables`, in the form of a
+    logged DDL statement that precedes all others.
+
+    `ahead` holds the DDL that the recovery will apply, and is used to find a table that the server
+    has under another name.
+    """
     for table in target.tables() & {name for each in tables for name in ahead.tables.names(each)}:
         # Skip MEMORY tables, because opening such a table would log a transaction.
         if target.shape(table):

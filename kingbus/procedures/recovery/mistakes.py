@@ -1,4 +1,6 @@
-"""Checks that a recovered server has the rows, and their parent rows, from before the mistake."""
+"""After a recovery, checks that the rows which the unwanted transactions (the "mistake") changed
+have their earlier values on the recovered server, and that their parent rows exist.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -33,7 +35,9 @@ from kingbus.statements.statement import DELETE, Statement, Table
 from kingbus.texts import escape_and_truncate
 
 _GTID_RANGES_PER_SEARCH_MAX: Final = 100
-"""The most GTID ranges that fit into one search."""
+"""The maximum number of GTID ranges in one binlog search request, which keeps the request's URL
+short enough.
+"""
 
 
 def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[FoundTransaction]:
@@ -45,7 +49,8 @@ def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[Fou
 
 
 class MistakeCheck:
-    """Checks that the `wanted` tables of a recovered server do not contain the mistake.
+    """Checks that the tables of a recovered server show no effects of the unwanted transactions,
+    which the recovery skipped or stopped before. `wanted` selects the tables to check.
 
     The methods yield warnings, and raise KingbusError and sqlite3.Error.
     """
@@ -59,8 +64,8 @@ class MistakeCheck:
         has_backup: bool,
         precedes: Callable[[FoundTransaction], bool],
     ) -> None:
-        """Set up the check. `precedes` tells whether the backup is known to be older than a
-        transaction.
+        """Prepare to check the recovered server `target`. The callback `precedes` tells whether the
+        restored backup is known to be older than a given transaction.
         """
         self.backfill_file: str | None = None
         """The path of the file that lists the keys of recovered rows which later backfills have
@@ -68,7 +73,7 @@ class MistakeCheck:
         """
         self._precedes = precedes
         self.rows: Counter[Table] = Counter()
-        """The number of rows looked up in each table."""
+        """For each table, the number of rows that have been checked on the recovered server."""
         self._history = history
         self._target = target
         self._wanted = wanted
@@ -222,11 +227,11 @@ class MistakeCheck:
     def _find_cascading_parents(
         self, touched: TouchedRows, present: set[Table]
     ) -> dict[Table, Table]:
-        """Map each table whose deletes cascade to rows that cannot be looked up to such a child
-        table.
+        """Find the parent tables from which a later DELETE could cascade to recovered rows that
+        cannot be verified. Map each such parent to an affected child table.
 
-        These are rows that the mistake removed by a cascade, a TRUNCATE or a DROP, and so without
-        row events.
+        Rows cannot be verified if the skipped transactions had removed them without row events: by
+        a cascade, a TRUNCATE or a DROP.
         """
         children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
         for _, statement in touched.removals:
@@ -248,7 +253,9 @@ class MistakeCheck:
 
 
 class _TableResolver:
-    """Finds the server's table for rows that these transactions have logged."""
+    """Finds the table on the recovered server that corresponds to a row event of the unwanted
+    transactions `found`, following later renames.
+    """
 
     def __init__(
         self,
@@ -287,8 +294,8 @@ class _TableResolver:
 
 
 def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
-    """Tell whether the table replaced another table after the mistake, as in an online schema
-    change.
+    """Tell whether `table` took over another table's name after the first skipped transaction, as
+    the copy made by an online schema change does.
     """
     start = timeline.start
     if former := timeline.former(table, start):

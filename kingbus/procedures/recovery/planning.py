@@ -95,8 +95,10 @@ class RecoveryPlanner:
         )
 
     def request_plan_from_gtids(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
-        """Request the plan for a server that contains `start`, even if an earlier run was
-        interrupted.
+        """Ask the relay for a recovery plan that starts at the restored server's GTID set `start`.
+
+        Transactions that an earlier, interrupted recovery has skipped on this server are taken into
+        account.
         """
         requested = self._options.left_out
         missing = find_missing_gtids(start, requested)
@@ -158,7 +160,9 @@ def check_start_gtids(
     *,
     is_named: bool = False,
 ) -> None:
-    """Raise TargetError if gaps in the server's GTID set make its starting point uncertain."""
+    """Raise TargetError if the restored server's GTID set has gaps, and it is unclear whether the
+    server's data contains those transactions.
+    """
     # Check the gaps in the GTID set only in a first run. After an interrupted run, the gaps are
     # transactions that were skipped or are being applied.
     if not checks.has_interrupted_recovery(status):
@@ -187,8 +191,8 @@ def _request_plan_up_to_gtid(
 
 
 def plan_fields_for_end(end: BeginRecovery) -> PlanRecovery:
-    """Return the fields of a request to begin a recovery that also apply to a request for a
-    plan.
+    """Convert the request body for beginning a recovery (`end`) to a request body for a recovery
+    plan, by dropping the field `empties`, which plans do not accept.
     """
     return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
 

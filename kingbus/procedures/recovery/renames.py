@@ -1,7 +1,9 @@
-"""Follows the tables of `--only` through renames. This module does no I/O.
+"""Follows the tables of a partial recovery (`kingbus recover run --only`) through RENAME TABLE
+statements. This module does no I/O.
 
-The filter matches names, and drops a table that is renamed to a name outside its list. A recovery
-therefore adds to the list every name that its tables have between the backup and the end.
+The relay's table filter matches by name, and would lose a table that is renamed to a name outside
+its list. A recovery therefore adds to the list every name that its tables have between the backup
+and the recovery's target.
 """
 
 from collections.abc import Collection, Sequence
@@ -74,9 +76,10 @@ def names_given_after_end(survey: OnlyData) -> list[Table]:
 
 
 def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str) -> None:
-    """Raise TargetError if a rename would move a table out of the list of `--only`, or into it.
+    """Raise TargetError if the recovery would apply a RENAME TABLE between a name that `--only`
+    selects and a name that it does not select.
 
-    `again` is the hint for a server whose list can no longer change.
+    `again` replaces the usual hint if an earlier run has already fixed this server's table filter.
     """
     others = [
         other
@@ -97,10 +100,11 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
 
 
 def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
-    """Select the `tables` that the operator asked for, under any name that they have had.
+    """Select those of the recovered `tables` that the operator asked for with `--only`, under any
+    name that they have had.
 
-    A name refers to the table that had it at the end of the recovery. Failing that, it refers to
-    the table that has it today, or else to the last table that had it.
+    A name in `--only` means the table that had that name at the recovery's target. Failing that, it
+    means the table that has the name today, or else the last table that had it.
     """
     absent = _unmatched_patterns(asked, tables)
     later = {

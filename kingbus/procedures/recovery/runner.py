@@ -58,7 +58,9 @@ STALL_REPORT_SECONDS: Final = 60.0
 problem.
 """
 REPLICATION_RESTARTS_MAX: Final = 5
-"""How often replication is started again if it stops immediately."""
+"""How many times a recovery restarts the restored server's replication if it keeps stopping
+immediately.
+"""
 
 
 class Recovery:
@@ -97,8 +99,9 @@ class Recovery:
         """
         self.recovered: list[str] = []
         self.behind: list[str] = []
-        """With `only`, `recovered` lists the server's recovered tables, and `behind` its other
-        tables.
+        """After a partial recovery (`--only`), `behind` lists the server's tables that were not
+        recovered and still have the backup's data. `recovered` lists the tables that were
+        recovered.
         """
         self.wanted: list[Table] = []
         """The recovered tables that the operator asked for, without those that were added
@@ -228,10 +231,11 @@ class Recovery:
             self.cautions = renames.cautions(asked, scope.survey, self.wanted)
 
     def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
-        """Stop the replication of an interrupted run, and return the server's status afterwards.
+        """Stop the replication that an earlier, interrupted recovery left running on the restored
+        server, and return the server's status afterwards.
 
-        The server may still be replicating towards a later end than the one requested now. Raises
-        TargetError if this run cannot continue the earlier run.
+        That replication may be heading for a later target than the one requested now. Raises
+        TargetError if this run cannot continue the earlier recovery.
         """
         assert status.replication is not None, "a run was interrupted"
         checks.check_no_local_writes(status)
@@ -257,8 +261,6 @@ class Recovery:
         checks.check_not_past_end(status, end)
         return status
 
-    # -- the relay --------------------------------------------------------------------------
-
     def _record_table_filter(self, status: TargetStatus, scope: RecoveryScope | None) -> None:
         """Record at the relay that the server gets only some tables, which its GTID set will not
         show.
@@ -274,8 +276,8 @@ class Recovery:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
     def _record_skipped_gtids(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
-        """Record the left-out transactions at the relay, so they stay out if this server becomes
-        the source.
+        """Record in the cluster which transactions this recovery skips on the restored server. If
+        that server later becomes the source, future recoveries then skip the same transactions.
         """
         if recorded_skipped_gtids(status, plan) == self.planner.left_out:
             return
@@ -372,8 +374,6 @@ class Recovery:
                 "no member listens for replicas", hint="run kingbus server start on one of them"
             )
         return found
-
-    # -- the server -------------------------------------------------------------------------
 
     def _replicate_to_stage_end(self, stage: ReplicationStage, plan: RecoveryPlanData) -> None:
         """Make the restored server replicate, and wait until it has reached the stage's GTID set.

@@ -1,7 +1,8 @@
-"""Compares a sample of a server's rows with the log, to check that its data matches its GTID set.
+"""Compares a sample of a restored server's rows with the binlog, to check that the server's data
+matches its GTID set.
 
-A row that differs proves little, because a source may write without logging. Only a row that
-matches the log at a different position shows that the GTID set is wrong.
+A row that merely differs proves little, because a source may write with binary logging disabled.
+Only a row that matches the binlog at another position shows that the GTID set is wrong.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -41,8 +42,8 @@ _EXAMINED_ROWS_MAX: Final = 50
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """The result of a comparison: the numbers of compared `rows` and `tables`, and of rows that
-    `differ`.
+    """The result of comparing sample rows of a restored server with the binlog: how many rows and
+    tables were compared, and how many of those rows differ.
     """
 
     rows: int = 0
@@ -73,8 +74,9 @@ class Sample:
 def _find_newest_transactions(
     history: RelayLogClient, gtids: GtidSet
 ) -> tuple[list[FoundTransaction], bool]:
-    """Find the newest of these transactions in log order, and tell whether any lie in a gap of the
-    log.
+    """Find the newest `SAMPLED_TRANSACTIONS_MAX` transactions of the GTID set `gtids`, in binlog
+    order. Also return whether some of them fall into a range for which the relay has no binlog
+    files.
     """
     ends = GtidSet()
     for uuid, tag, first, last in gtids.runs():
@@ -100,10 +102,11 @@ def _make_row_sampler(target: Target, wanted: Callable[[Table], bool]) -> Binlog
 
 
 def _row_proves_position(target: Target, row: LoggedRow) -> bool:
-    """Tell whether the row's state is evidence for the position of the whole server.
+    """Tell whether a sampled row can show which binlog position the restored server as a whole is
+    at.
 
-    Non-transactional tables are not: a backup copies MyISAM tables at a different moment than the
-    rest, and CLONE does not copy them at all.
+    A row of a non-transactional table cannot: a backup copies MyISAM tables at a different moment
+    than the rest, and CLONE does not copy them at all.
     """
     return row.shape.table not in target.without_transactions
 
@@ -143,8 +146,8 @@ def compare(
     at: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> Sample:
-    """Compare the `wanted` tables of a server with the log at the GTID set `at`. Changes
-    nothing.
+    """Check a restored server against its GTID set `at`, by comparing sample rows of the `wanted`
+    tables with the row events just before and after that position. Nothing is changed.
     """
     logged = _make_row_sampler(target, wanted)
     for left_out in plan.get("left_out_at", {}).values():
@@ -176,7 +179,9 @@ def _newest_within_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTra
 
 
 def _oldest_within_limit(found: Sequence[FoundTransaction]) -> list[FoundTransaction]:
-    """Limit these transactions to their first BYTES_MAX bytes, which are enough for a sample."""
+    """Return the oldest of the transactions `found` that fit into `SAMPLED_BINLOG_BYTES_MAX` bytes,
+    cutting the last one short if necessary. That is enough to sample rows from.
+    """
     parts: list[FoundTransaction] = []
     room = SAMPLED_BINLOG_BYTES_MAX
     for hit in found:
@@ -225,7 +230,9 @@ def _evaluate_sample(
 def _server_has_images(
     target: Target, images: Sequence[tuple[LoggedRow, RowImage]]
 ) -> Iterator[bool]:
-    """Tell for each row whether the server has this image of it, or no row for an empty image."""
+    """Yield for each pair of a sampled row and a row image whether the restored server has that row
+    with exactly those values. An empty image matches if the row does not exist on the server.
+    """
     for shape, group in groupby(images, lambda each: each[0].shape):
         lookup = RowLookup(
             target.query_with_long_timeout, shape if shape.key_index else replace(shape, key=())

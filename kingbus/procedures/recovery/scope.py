@@ -18,15 +18,17 @@ from kingbus.texts import quote_shell_word
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryScope:
-    """The table filter of a recovery: after the GTID set `since`, the server gets only
-    `patterns`.
+    """The table filter of a partial recovery (`--only`). After the GTID set `since`, the restored
+    server receives only the changes to tables that match `patterns`.
     """
 
     patterns: TablePatterns
     since: GtidSet
     survey: OnlyData
     added: Sequence[str] = ()
-    """The patterns that the operator did not ask for, but that renames or foreign keys require."""
+    """The table patterns that were added to the operator's `--only` list, because renames or
+    foreign keys require those tables.
+    """
     unapplied: Sequence[str] = ()
     """The views, stored programs and foreign keys whose DDL the table filter (`--only`) skips."""
     warnings: list[str] = field(default_factory=list)
@@ -44,9 +46,10 @@ def determine_recovery_scope(
     leaving_out: str = selection.ADD_WITHOUT_HINT,
     may_add: bool = True,
 ) -> RecoveryScope | None:
-    """Work out which tables a recovery applies; None for all tables.
+    """Determine which tables a recovery with `--only` applies, adding the tables that renames and
+    foreign keys require. Return None if all tables are recovered.
 
-    Changes nothing. Raises TargetError if they cannot be recovered.
+    Nothing is changed. Raises TargetError if the tables cannot be recovered separately.
     """
     start = GtidSet.parse(plan["from"])
     reseeded = f"kingbus source reseeded {server_uuid}"
@@ -71,10 +74,11 @@ def determine_recovery_scope(
     patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
     tables = target.tables_and_sequences() if target is not None else None
     keys = target.foreign_keys() if target is not None else []
-    # Some checks suit only the first run, because an earlier run may have dropped or skipped
-    # tables.
+    # Run some checks of the table list only in the first run of a recovery. After an interrupted
+    # run, tables may have been dropped or skipped, which would make those checks fail wrongly.
     is_first = since == start
-    # An added table may have renames and foreign keys of its own, so repeat until none is added.
+    # Extend the `--only` list by the tables that renames or foreign keys tie to the listed tables.
+    # Repeat until nothing is added, because an added table may have such ties too.
     while (
         is_first
         and may_add

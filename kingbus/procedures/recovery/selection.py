@@ -1,7 +1,8 @@
-"""Decides whether the tables of `--only` can be recovered separately. This module does no I/O.
+"""Checks whether the tables named in `kingbus recover run --only` can be recovered without the
+other tables. This module does no I/O.
 
-The server's GTID set becomes complete no matter what the filter drops, so the set proves nothing
-here.
+The restored server also counts filtered-out transactions as executed. So its GTID set cannot show
+afterwards that something needed was dropped, and these checks must run first.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -60,8 +61,8 @@ def patterns_added_earlier(
         return []
     has_applied = find_missing_gtids(GtidSet.parse(record["since"]), start)
     others = [text for text in record["only"] if text not in only]
-    # A run never adds an exclusion itself, so a missing exclusion means that the operator now asks
-    # for more tables.
+    # If the earlier run's table filter had an exclusion (`!table`) that the operator has now
+    # omitted, the operator is asking for more tables. kingbus itself never adds exclusions.
     is_wider = any(text.startswith("!") for text in others)
     return others if has_applied and not is_wider else []
 
@@ -73,7 +74,8 @@ def added_tables_message(added: Sequence[str]) -> str:
 def filter_start_gtids(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet, *, reseeded: str
 ) -> GtidSet:
-    """Return the GTID set after which the server gets only the tables of `only`.
+    """Return the GTID set at which the `--only` filter began to apply to the restored server:
+    `start` in a first run, or the starting point of the interrupted run in `record`.
 
     Raises TargetError if an earlier run used a different filter. `reseeded` is the command that
     removes the relay's record of that run.
@@ -198,9 +200,11 @@ def check_patterns(
     tables: Collection[Table],
     later: Collection[Table] = (),
 ) -> None:
-    """Raise TargetError for a pattern that would recover nothing.
+    """Raise TargetError if a pattern of `--only` matches no table, either on the restored server or
+    created during the recovery.
 
-    `later` lists the names that tables get after the end of the recovery.
+    `later` lists the names that tables get on the source after the recovery's target, which are
+    accepted too.
     """
     for table in tables:
         error = patterns.case_error(table.schema, table.name)
@@ -221,13 +225,12 @@ def check_patterns(
 def needed(
     patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[Table]
 ) -> list[str]:
-    """Return patterns for the server's `tables` that must be recovered along with the listed
-    tables.
+    """Return patterns for the tables that must be recovered together with the tables of `--only`,
+    because foreign keys connect them directly or indirectly.
 
-    These are all tables connected to the listed tables by foreign keys. If the server lacks one of
-    them, foreign keys must be dropped anyway, so only the tables whose changes cascade to the
-    listed tables are needed. An excluded table is never added, and counts as missing from the
-    server.
+    If the restored server lacks one of the connected tables, some foreign keys must be dropped
+    anyway. Then only the tables whose changes cascade to the listed tables are returned. A table
+    that `--only` excludes is never added, and counts as missing from the server.
     """
     tables = {
         table for table in tables if not patterns.is_blocked_by_exclusion(table.schema, table.name)
@@ -262,7 +265,9 @@ def find_future_parent_tables(
 
 
 def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
-    """Return the unlisted tables that can be reached from the listed tables along these edges."""
+    """Return the tables outside the `--only` patterns that can be reached from the selected tables.
+    Each pair in `steps` is a foreign key link from one table to another.
+    """
     outward = [(here, there) for here, there in steps if not has(patterns, there)]
     found = {there for here, there in outward if has(patterns, here)}
     while more := {there for here, there in outward if here in found} - found:

@@ -1,4 +1,6 @@
-"""Checks where a restored server stands in the log, before anything is applied."""
+"""Before a recovery applies anything, checks that the restored server's GTID set really describes
+the data that the server contains.
+"""
 
 from collections.abc import Callable
 from itertools import islice
@@ -23,7 +25,9 @@ from kingbus.servers.dialect import quoted
 from kingbus.texts import escape_and_truncate
 
 _UUIDS_PER_SEARCH: Final = 80
-"""The number of server UUIDs whose last GTIDs fit into one search."""
+"""How many server UUIDs, each with its last GTID, are sent in one binlog search request. The limit
+keeps the request's URL short enough.
+"""
 
 
 def find_gtid_gaps(
@@ -58,11 +62,13 @@ def check_gtid_gaps_unapplied(
     *,
     is_named: bool,
 ) -> None:
-    """Raise TargetError unless the server's rows prove that the gaps in its GTID set are unapplied.
+    """Raise TargetError unless the restored server's rows prove that the transactions in the gaps
+    of its GTID set were never applied.
 
-    InnoDB stores only the GTIDs of transactions that it took part in. Without the binary logs, the
-    other transactions look like gaps that a parallel replica has not applied yet. A set that the
-    operator names proves nothing, because it may have been read from this same server.
+    InnoDB stores only the GTIDs of transactions that it took part in. So in a copy made without the
+    binary logs, other applied transactions appear as gaps, just like the transactions that a
+    parallel replica has not applied yet. A GTID set given by the operator proves nothing, because
+    it may have been read from this same server.
     """
     holes, newest = find_gtid_gaps(start, history, plan_after)
     if not holes:

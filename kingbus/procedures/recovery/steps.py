@@ -1,9 +1,10 @@
-"""Decides the next step of a recovery from the server's current state.
+"""Decides the next step of a point-in-time recovery (`kingbus recover run`) from the restored
+server's current state.
 
 This module has no state and does no I/O, so an interrupted recovery can continue at any point. A
-left-out transaction cannot be applied by accident. A MySQL server gets an empty transaction with
-the same GTID before it can receive the real transaction. A MariaDB server follows a log that ends
-before the transaction, or in which the transaction is empty.
+transaction that the operator wants to skip cannot be applied by accident. A MySQL server gets an
+empty transaction with the same GTID before it can receive the real transaction. A MariaDB server is
+sent a binlog that ends before the skipped transaction, or in which that transaction is empty.
 """
 
 from collections.abc import Mapping, Sequence
@@ -29,8 +30,9 @@ REPLICA_WORKERS_MIN: Final = 16
 of processors because the workers wait for the disk together when they commit.
 """
 REPLICA_NET_TIMEOUT_SECONDS_MAX: Final = 20
-"""The server's network timeout during a recovery, after which it leaves a silent node. The server
-requests a heartbeat after half of this time.
+"""The upper limit for the restored server's `replica_net_timeout` during a recovery. The server
+disconnects from a kingbus node that sends nothing for this long, and requests a heartbeat after
+half of this time.
 """
 _MESSAGE_DETAIL_CHARS_MAX: Final = 500
 _ROW_NOT_FOUND_ERROR_CODE: Final = 1032
@@ -45,12 +47,12 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicationStage:
-    """One stretch of replication up to `end`, with a relay user that sees nothing later on any
-    node.
+    """One stage of a point-in-time recovery, in which the restored server replicates up to the GTID
+    set `end`. The server logs in as `user`, to whom no kingbus node sends any later transaction.
 
     MySQL skips the GTIDs `left_out` on the way, and MariaDB skips the GTIDs `passed` at the end.
-    `file` and `position` locate the end. `tls` says whether the nodes require TLS. A stage needs no
-    user if the server is already at its end.
+    `file` and `position` are the binlog position of the end. `tls` says whether the nodes require
+    TLS. A stage needs no user if the server has already reached the stage's end.
     """
 
     user: str = ""
@@ -147,7 +149,10 @@ def node_requires_tls(stage: ReplicationStage, replication: ReplicaStatus) -> bo
 
 
 def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
-    """Return the variables that a recovery must change, given the server's `own` values."""
+    """Return the server variables that must change during a recovery (more parallel replication
+    workers, a shorter network timeout), with their new values. `own` has the restored server's
+    current values.
+    """
     needed = {
         dialect.workers: max(REPLICA_WORKERS_MIN, own[dialect.workers]),
         dialect.net_timeout: min(REPLICA_NET_TIMEOUT_SECONDS_MAX, own[dialect.net_timeout]),
@@ -164,7 +169,10 @@ def attach_statements(
     is_set_up: bool,
     settings: Mapping[str, int],
 ) -> list[str]:
-    """Return the statements that set the server up to replicate up to the end of the stage."""
+    """Return the SQL statements that configure the restored server to replicate from the kingbus
+    node `node` for one stage of a recovery. On MySQL, they also commit an empty transaction for
+    each GTID to skip.
+    """
     # Stop and reset any earlier replication first, because parallel workers may have left gaps,
     # which prevent a change of the source.
     statements = [dialect.stop, dialect.reset] if is_set_up else []
@@ -172,9 +180,9 @@ def attach_statements(
     if dialect.is_mariadb:
         statements.append(f"SET GLOBAL gtid_slave_pos={quoted(format_gtid_set(executed))}")
     elif left_out := find_missing_gtids(executed, stage.left_out):
-        # Attach without a password first. If the server restarts now, it starts replication by
-        # itself, but must not receive anything yet. A repeated command sees that the server is set
-        # up, and continues.
+        # Configure replication without a password until the unwanted GTIDs have been skipped. A
+        # server that restarts now starts replicating by itself, and the failing login keeps it from
+        # receiving those transactions. A repeated command finds this configuration, and continues.
         statements.append(dialect.attach(node.host, node.port, stage.user, ""))
         for gtid in iter_gtid_strings(left_out):
             statements += dialect.skip_transaction_statements(gtid)
@@ -183,8 +191,8 @@ def attach_statements(
 
 
 def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
-    """Return the statements that move MariaDB past the left-out transaction at the end of a
-    stage.
+    """Return the SQL statements that advance a MariaDB server's gtid_slave_pos past an unwanted
+    transaction, once the server has replicated up to that transaction.
     """
     past = format_gtid_set(stage.end.union(stage.passed))
     return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
@@ -200,7 +208,9 @@ def _set_global_statements(settings: Mapping[str, int]) -> list[str]:
 
 
 def bytes_applied(files: Sequence[PlannedFileData], file: str, position: int) -> int:
-    """Count the bytes of the plan's files that lie before this position."""
+    """Return how many binlog bytes a recovery has applied when it reaches `position` in `file`, for
+    the progress display. `files` lists the binlog files to apply, in order.
+    """
     done = 0
     for part in files:
         if part["file"] == file:

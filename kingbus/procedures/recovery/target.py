@@ -42,12 +42,14 @@ STATEMENT_SECONDS_MAX: Final = 600.0
 """The timeout of a statement. It is long because STOP REPLICA waits for the current transaction."""
 TABLE_SCAN_SECONDS_MAX: Final = 6 * 3600.0
 POLL_SECONDS_MAX: Final = 30.0
-"""How long to wait for a progress query before the server counts as hung or unreachable."""
+"""The timeout in seconds of the queries that poll the restored server's replication progress. After
+this time the server counts as hung or unreachable.
+"""
 RECOVERY_LOCK_NAME: Final = "kingbus recover run"
 """The name of the GET_LOCK lock that keeps other recoveries away until the connection closes."""
 LOCK_WAIT_SECONDS_MAX: Final = 5
-"""How long to wait for the lock, so that the server can notice that an earlier command was
-killed.
+"""The GET_LOCK timeout in seconds for the lock that allows only one recovery per server. The wait
+gives the server time to release the lock of an earlier `kingbus recover run` that was killed.
 """
 RECONNECT_SECONDS_MAX: Final = 600.0
 """How long to wait for a lost server to return. Crash recovery after a restart may take minutes."""
@@ -57,7 +59,9 @@ _NON_FILTER_VARIABLES: Final = frozenset(
 )
 _VALUE_SETTING_KEY_ACTIONS: Final = frozenset(("CASCADE", "SET NULL"))
 _STOP_ON_ERROR_VALUES: Final = frozenset(("", "OFF", "STRICT"))
-"""The values of the skip-errors and exec-mode variables with which every error stops a replica."""
+"""The values of `replica_skip_errors` and `replica_exec_mode` with which a replica stops at every
+replication error, instead of ignoring some errors.
+"""
 _SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
 
 _USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
@@ -89,10 +93,14 @@ class Target:
         self._is_claimed = False
         self._catalogue: Catalogue | None = None
         self.without_transactions: set[Table] = set()
-        """The server's MyISAM and Aria tables. The first call of `shape` fills this set."""
+        """The restored server's MyISAM and Aria tables, which have no transactions. The set is
+        filled when the first table definition is read (`shape`).
+        """
         self.user = user
         self.dialect = Dialect(flavor=MYSQL, version=(0,))
-        """The server's dialect of replication statements. `status` sets it."""
+        """The syntax of replication statements for this server's flavor and version. It is a
+        placeholder until `status` has read the version.
+        """
 
     def close(self) -> None:
         self._client.close()
@@ -170,8 +178,6 @@ class Target:
             else:
                 return
 
-    # -- statements -------------------------------------------------------------------------
-
     def ask(self, statement: str) -> list[Row]:
         """Run a statement, and return its rows as dictionaries. Raises TargetError and
         TargetLostError.
@@ -233,8 +239,6 @@ class Target:
     def _is_variable_on(self, variable: str) -> bool:
         return self._value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
-    # -- state -------------------------------------------------------------------------------
-
     def status(self) -> TargetStatus:
         """Read everything that determines whether the server can be recovered."""
         self.require(rights.INSPECTION_PRIVILEGES)
@@ -276,7 +280,9 @@ class Target:
         return self._value("@@lower_case_table_names") != "0"
 
     def tables(self) -> set[Table]:
-        """List the server's tables, without system tables, views and sequences."""
+        """List the restored server's user tables. Views, sequences and the tables of system schemas
+        are excluded.
+        """
         return self._tables("'VIEW', 'SEQUENCE'")
 
     def tables_and_sequences(self) -> set[Table]:
@@ -365,8 +371,8 @@ class Target:
         self._catalogue = None
 
     def definition(self, table: Table) -> str:
-        """Return a table's CREATE TABLE statement. Call `shape` first, which sets up the
-        session.
+        """Return a table's CREATE TABLE statement from SHOW CREATE TABLE. Call `shape` first,
+        because that method sets the session's SQL mode and other settings that affect the output.
         """
         return _decode_if_bytes(
             self.ask(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"]
@@ -512,7 +518,9 @@ class Target:
         channels = _with_target_errors(
             lambda: self._client.replica_status(seconds=self._read_seconds)
         )
-        # Prefer a named channel: a recovery never creates one, so it must cause a refusal.
+        # If the server has several replication channels, return a named channel. A recovery uses
+        # only the default channel, so a named channel belongs to someone else and must make the
+        # recovery refuse this server.
         return min(channels, key=lambda channel: not channel.name, default=None)
 
 

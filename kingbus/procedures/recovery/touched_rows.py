@@ -1,4 +1,7 @@
-"""Collects, in a temporary file, the former state of the rows that a mistake has changed."""
+"""Collects the rows that unwanted transactions (such as an accidental DELETE) changed, with their
+earlier values, in a temporary SQLite file. A recovery looks these rows up on the restored server to
+verify that the server has not applied those transactions.
+"""
 
 import json
 import sqlite3
@@ -18,8 +21,8 @@ from kingbus.statements.statement import DELETE, Statement, Table
 
 _LOOKUP_BATCH_CHARS: Final = 150_000
 _KEYLESS_LOOKUP_BATCH_CHARS: Final = 3_000_000
-"""The number of characters of row values that one lookup query may have for a table without a key.
-It is large because each such query scans the table.
+"""The maximum characters of row values in one query that looks rows up on the restored server, for
+a table without a key. The limit is high because each such query scans the whole table.
 """
 _ROW_OVERHEAD_CHARS: Final = 40
 """The number of characters that each row adds to a lookup query, in addition to the length of its
@@ -27,14 +30,16 @@ values.
 """
 
 TableDecoderLookup = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
-"""A function from a GTID, a logged table name and its table map to the server's table definition
-and a decoder.
+"""The type of a function that finds how to decode a row event. The function takes the transaction's
+GTID, the table's name and the TABLE_MAP event. It returns the table's definition on the restored
+server and a row decoder, or None if the table is to be ignored.
 """
 
 
 def _former_row_reveals_mistake(row: TouchedRow) -> bool:
-    """Tell whether looking up this row's former values would fail on a server that has applied the
-    mistake, and so would reveal the mistake.
+    """Return whether this row can show that a server has applied an unwanted transaction. That is
+    the case if the transaction deleted the row, created its key, or changed a value whose earlier
+    content was logged.
     """
     pairs = zip(row.former, row.left, strict=False)
     return row.copies > 0 or not row.former or any(was and now and was != now for was, now in pairs)
@@ -51,13 +56,22 @@ class TouchedRows(TransactionReader):
         super().__init__()
         self.shapes: dict[Table, TableStructure] = {}
         self.unread: dict[Table, str] = {}
-        """For each table whose former rows are unknown, the reason."""
+        """Maps each table whose rows from before the unwanted transactions cannot be read from the
+        binlog to the reason, such as a change that was logged as a statement.
+        """
         self.removals: list[tuple[str, Statement]] = []
-        """Each TRUNCATE and each DROP that is the first DDL on its tables, with its GTID."""
+        """The TRUNCATE, DROP TABLE and DROP DATABASE statements among the unwanted transactions,
+        each with its GTID. A statement is omitted if earlier unwanted DDL has already changed one
+        of its tables.
+        """
         self.repointed: set[ForeignKey] = set()
-        """The foreign keys that refer to values that an update has changed."""
+        """The foreign keys whose referenced parent columns were changed by an unwanted UPDATE,
+        which may have cascaded to child rows.
+        """
         self.orphaned: set[ForeignKey] = set()
-        """The foreign keys that have lost a parent row, directly or by a cascade."""
+        """The foreign keys whose parent table lost rows through an unwanted DELETE, directly or by
+        ON DELETE CASCADE.
+        """
         self._decoder_of = decoder_of
         self._altered: set[Table] = set()
         self._first_gtids: dict[Table, str] = {}
@@ -72,21 +86,26 @@ class TouchedRows(TransactionReader):
         self._file.close()
 
     def former_rows(self, table: Table) -> Iterator[dict[str, str]]:
-        """Yield the rows that the mistake deleted or updated, as literals by column name."""
+        """Yield the earlier values of the rows that the unwanted transactions deleted or updated in
+        `table`. Each row maps column names to SQL literals.
+        """
         names = [column.name for column in self.shapes[table].columns]
         rows = self._rows(table, "former <> '[]' AND copies >= 0")
         return (dict(zip(names, row.former, strict=False)) for row in rows)
 
     def only_deleted_keyless_rows(self, table: Table) -> bool:
-        """Tell whether the mistake only deleted rows from a table that has no key.
+        """Return whether `table` has no key and the unwanted transactions only deleted rows from
+        it.
 
-        A server that has the mistake then passes all lookups, if those rows had equal twins.
+        Finding those rows on the restored server then proves little, because identical duplicates
+        would be found even after the DELETE.
         """
         return not self.shapes[table].key and not any(self._rows(table, "copies <= 0"))
 
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
-        """Return a table's changed rows in batches, except rows that the mistake both created and
-        removed.
+        """Return the rows that the unwanted transactions changed in `table`, in batches that each
+        fit into one lookup query. Rows that those transactions first inserted and then deleted are
+        omitted.
         """
         rows = self._rows(table, "copies > 0 OR last <> '[]'")
         return self._split_into_batches(
@@ -144,8 +163,8 @@ class TouchedRows(TransactionReader):
             self._altered.update(statement.tables)
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
-        # Once the mistake has run an SQL statement, later row events no longer show the state
-        # before the mistake.
+        # After an unwanted write that was logged as an SQL statement, the before-images of later
+        # row events may already include that write. The table's original rows are then unknown.
         if self._why_blind:
             self.unread.setdefault(table, self._why_blind)
         if table in self.unread or any(map(table.meets, self._altered)):
@@ -177,11 +196,14 @@ class TouchedRows(TransactionReader):
     def _steps(
         self, shape: TableStructure, pairs: list[tuple[RowImage, RowImage]]
     ) -> Iterator[tuple[list[str], TouchedRow]]:
-        """Yield each affected key with the change of its row. Without a key, equal rows are
-        counted.
+        """Convert the (before, after) row images of one event into pairs of a key value and the
+        change of the row with that key. In a table without a usable key, all values of a row serve
+        as its key, and `copies` counts identical rows.
         """
         places, unknown, may_be_freed = lookup_column_indexes(shape), set[int](), False
-        # The mistake's own cascades may already have changed or deleted these rows.
+        # Find the columns whose original values are unknown, because a foreign key cascade from an
+        # earlier unwanted change may already have changed or deleted these rows without logging
+        # that.
         for key in shape.parents:
             on_delete = key.on_delete if key in self.orphaned else ""
             may_be_freed |= on_delete not in {"", "SET NULL"}

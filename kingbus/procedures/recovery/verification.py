@@ -60,7 +60,9 @@ class RecoveryVerifier:
         self._report = report
         self._migrations = Migrations()
         self.is_compared = False
-        """Whether the server's rows were counted and compared with its dump."""
+        """Whether the restored server's tables and row counts have been checked against the SQL
+        dump file from which it was restored.
+        """
         self.at_start = self.at_end = self.of_mistake = Sample()
         """The results of comparing the server's rows with the binlog: before the recovery, after
         the recovery, and for the rows that the unwanted transactions changed.
@@ -75,7 +77,9 @@ class RecoveryVerifier:
         """
 
     def warn(self, *texts: str) -> None:
-        """Warn now, while the operator can still stop the command, and again at the end."""
+        """Print warnings immediately, while the operator can still stop the recovery, and keep them
+        for the summary at the end of the command.
+        """
         for text in texts:
             self.warnings.append(text)
             self._report(text)
@@ -114,8 +118,11 @@ class RecoveryVerifier:
             self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
 
     def check_migrations(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
-        """Raise TargetError if a later migration may skip or damage the rows that the mistake
-        removed.
+        """Check the schema changes and backfills that ran after the transactions which the recovery
+        skips.
+
+        Raise TargetError if such a migration may miss or damage the rows that skipping those
+        transactions preserves. With `--accept-dependent`, only warn.
         """
         self._migrations = read_migrations(
             self._history, self._target, plan, self._planner.left_out, make_table_predicate(scope)
@@ -159,8 +166,9 @@ class RecoveryVerifier:
             return
         sample = self.at_start = self._compare_sample_rows(plan, scope, start)
         is_resumed = checks.has_interrupted_recovery(status)
-        # Do not refuse differing rows after an interrupted run, because the operator may have
-        # repaired rows by hand, following a hint.
+        # Refuse a server whose rows contradict its GTID set, except when resuming an interrupted
+        # recovery (the operator may have repaired rows by hand) or when the backup has changes that
+        # a failover skipped.
         if not (is_resumed or plan.get("left_out_in_backup")):
             check_sample_matches_gtids(sample, status, start, backup)
         if sample.differ:
@@ -174,19 +182,20 @@ class RecoveryVerifier:
     def open_emptied_tables(
         self, status: TargetStatus, scope: RecoveryScope | None, start: GtidSet
     ) -> bool:
-        """Warn of tables whose rows a physical backup lacks, and tell whether opening them logged a
-        GTID.
+        """Warn about tables that a physical backup leaves empty: MEMORY tables, and non-InnoDB
+        tables after CLONE. Return whether the server has GTIDs of its own after its MEMORY tables
+        were opened.
 
-        The MEMORY tables are opened now, because otherwise replication would open them and the
-        server would log a transaction of its own during the recovery.
+        A server logs a transaction of its own when it first opens a MEMORY table. The tables are
+        opened now so that this does not happen in the middle of the recovery.
         """
         in_memory, uncloned = self._target.list_empty_tables(status.in_memory), list[Table]()
         # Look for tables that CLONE left empty only on MySQL 8.0.17 and later, because earlier
         # versions have no CLONE.
         if checks.has_current_gtid_table(status):
             uncloned = self._target.list_empty_tables(status.uncloned)
-        # A backup that lists its schemas is a physical backup by another tool, so CLONE did not
-        # create this server.
+        # Only physical backups from tools other than CLONE list their schemas. If this backup has
+        # such a list, CLONE cannot be the reason for empty tables.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
         may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
         for empty, why in (
@@ -239,7 +248,10 @@ class RecoveryVerifier:
     def _check_mistake_not_applied(
         self, plan: RecoveryPlanData, scope: RecoveryScope | None
     ) -> None:
-        """Look up the rows of the transactions that the server must not have applied."""
+        """Verify that the restored server has applied neither the skipped transactions nor the
+        transaction named by `--before`, by looking up the rows that those transactions changed. Any
+        doubt is added to `warnings`.
+        """
         backup, following = self._options.backup, self._options.end.get("before") or ""
         self._target.clear_definition_cache()
         left_out = self._planner.left_out
@@ -274,7 +286,10 @@ class RecoveryVerifier:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
 
     def _backup_precedes(self, transaction: FoundTransaction) -> bool:
-        """Tell whether the backup's own file, or its rows, show that it lacks a transaction."""
+        """Return whether the backup is known to be older than `transaction`. The evidence is either
+        the backup file itself, if one with a write time was given, or the rows sampled before the
+        recovery began.
+        """
         backup, unapplied = self._options.backup, self.at_start.first_unapplied
         has_file = backup is not None and bool(backup.written_at)
         return has_file or (unapplied is not None and not is_logged_after(unapplied, transaction))
@@ -282,9 +297,11 @@ class RecoveryVerifier:
     def _compare_sample_rows(
         self, plan: RecoveryPlanData, scope: RecoveryScope | None, at: GtidSet
     ) -> Sample:
-        """Compare a sample of the server's rows with the log at `at`.
+        """Compare a sample of the restored server's rows with the values that the binlog shows for
+        them at the GTID set `at`.
 
-        Tables of left-out transactions are skipped, since they differ from the source's on purpose.
+        Tables that skipped transactions have changed are not compared, since they differ from the
+        source's tables on purpose.
         """
         has_left_out = find_missing_gtids(at, self._planner.left_out) != self._planner.left_out
         changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
@@ -303,10 +320,11 @@ class RecoveryVerifier:
             return Sample()
 
     def _compare_rows_at_end(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
-        """Warn if the server's rows differ from the rows that the log shows at the end.
+        """After the recovery, warn if sampled rows of the restored server differ from the values
+        that the binlog shows for the recovery's end point.
 
-        The first changes after the end are usually the mistake, which the backup may have
-        contained.
+        The first changes after that point are usually the unwanted transactions, so this also
+        reveals a backup that already contained them.
         """
         self.at_end = self._compare_sample_rows(plan, scope, GtidSet.parse(plan["end"]))
         if self.at_end.differ:

@@ -44,9 +44,11 @@ def receiver_warning(status: SyncerStatusData) -> str:
 
 
 def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
-    """Yield warnings about the position that a backup states.
+    """Yield warnings about how reliably the backup's starting point is known, for example if the
+    backup records only a binlog file and position instead of GTIDs.
 
-    Raises TargetError for a position that cannot be the source's.
+    Raises TargetError if the source's file of that name is newer than the backup, so that the
+    position must belong to another server.
     """
     if backup is None:
         return
@@ -79,9 +81,11 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
 
 
 def no_snapshot_warnings(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
-    """Warn if a dump that may not be from one snapshot may have been finished after the mistake.
+    """Yield a warning if an SQL dump may already contain the unwanted changes, because it was not
+    taken from a consistent snapshot and may have finished after those changes.
 
-    `mistaken_after` is a time at or before the first transaction that the server must not have.
+    `mistaken_after` is a time at or before the first transaction that the restored server must not
+    have.
     """
     is_before = mistaken_after and backup.written_at + CLOCK_SKEW_SECONDS_MAX < parse_time(
         mistaken_after
@@ -112,7 +116,9 @@ def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
 
 
 def dependent_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
-    """Return the later transactions that depend on the left-out transactions."""
+    """Return the GTIDs of the later transactions that, according to the recovery plan, depend on a
+    transaction which the recovery skips (`--without`), for example by updating the same rows.
+    """
     if "dependent_gtid_set" in plan:
         return GtidSet.parse(plan["dependent_gtid_set"])
     return transactions(
@@ -121,7 +127,9 @@ def dependent_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
 
 
 def check_dependents(plan: RecoveryPlanData) -> None:
-    """Raise TargetError if later transactions depend on the left-out transactions."""
+    """Refuse a recovery that skips transactions (`--without`) on which later transactions depend.
+    The TargetError's hint says how to list, apply or also skip the dependent transactions.
+    """
     found = dependent_gtids_of_plan(plan)
     if not found:
         return
@@ -180,10 +188,11 @@ def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
 
 
 def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
-    """Warn if left-out statements involve a trigger, a view or a stored program.
+    """Yield a warning if a statement that the recovery skips may have changed further tables
+    through a trigger, a view or a stored program.
 
-    `named` lists the tables that those statements name, and `indirect` is the result of
-    `Target.indirect`.
+    `named` lists the tables that the skipped statements name. `indirect` lists the server's views
+    and its tables with triggers.
     """
     if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
         yield (

@@ -54,8 +54,8 @@ class Comparison:
                 return split_mariadb_gtids(executed, had, purged=purged, server_id=state.server_id)
             return split_mysql_gtids(executed, had)
 
-        # Ask the source about the extra transactions, because the relay may be about to receive
-        # them from there.
+        # If the server has GTIDs that the relay lacks, ask the current source too. The source may
+        # have those transactions, and the relay may simply not have received them yet.
         if compared().own:
             try:
                 with closing(
@@ -63,8 +63,9 @@ class Comparison:
                 ) as source:
                     had.update(executed_at(source))
             except ServerError:
-                # Fail only if the relay is running. A stopped relay will not receive those
-                # transactions anyway.
+                # An unreachable source matters only while the relay is replicating from it. A
+                # stopped relay will not receive the extra transactions, so they count as
+                # unreplicated.
                 if status["status"] == "running":
                     raise
         split = compared()

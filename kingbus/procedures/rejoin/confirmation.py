@@ -33,13 +33,16 @@ MySQL's GTID event.
 
 @dataclass(slots=True, kw_only=True)
 class ServerRun:
-    """A summary of the unreplicated commits that a server logged between one start and the next.
-    `times` are by the server's clock.
+    """Summarizes the commits that a former source logged between one start of its mysqld and the
+    next, and that never reached the relay. The summary shows whether those commits waited for
+    semi-sync. `times` are by the server's clock.
     """
 
     times: set[int] = field(default_factory=set)
     was_relayed: bool = True
-    """Whether the relay has the first transactions that the server logged after this start."""
+    """Whether the relay received the first transactions that mysqld logged after this start. If
+    not, the relay never saw whether semi-sync was on during this run of mysqld.
+    """
     was_shut_down: bool = False
     went_on: bool = False
     """Whether one of the commits began after another had ended, which shows that commits did not
@@ -97,8 +100,10 @@ class ServerRunCollector:
             last_committed, number = _LOGICAL_CLOCK_STRUCT.unpack_from(event, GTID_NUMBER_OFFSET)
             self._first_number = self._first_number or number
             run.may_have_gone_on |= last_committed >= self._first_number
-            # Until the first commit after a start has ended, MySQL logs each commit as following
-            # the previous one, so that is no proof.
+            # A commit whose `last_committed` refers to another unreplicated commit normally proves
+            # that commits did not wait for semi-sync. It proves nothing right after a server start:
+            # until the first commit has ended, MySQL logs each commit as depending on the previous
+            # commit.
             run.went_on = run.may_have_gone_on and run.was_relayed
         elif header.type == EventType.QUERY and self._previous_type in GTID_EVENT_TYPES:
             session = event[HEADER_BYTES : HEADER_BYTES + 4]

@@ -4,8 +4,8 @@ from kingbus.errors import KingbusError
 
 
 class OwnTransactionsError(KingbusError):
-    """The server has transactions that no other server has, and the operator did not ask for a
-    rewind.
+    """A former source cannot become a replica, because it has transactions that no other server has
+    and the operator did not pass `--rewind` to undo them.
     """
 
 
@@ -16,14 +16,14 @@ class MaybeConfirmedError(OwnTransactionsError):
 
 
 class UnexpectedServerError(KingbusError):
-    """A server other than the recorded instance answers at the address. That server was not
-    changed.
+    """The address of a recorded database server now leads to a server with a different UUID.
+    Nothing was changed on that server.
     """
 
 
 class InexactRewindError(KingbusError):
-    """A rewind cannot make the server's data equal to the source's. The message gives the
-    reason.
+    """Undoing a former source's unreplicated transactions (`kingbus source rejoin --rewind`) cannot
+    make its data equal to the current source's data. The message gives the reason.
     """
 
 

@@ -35,10 +35,11 @@ _FILE_LEVEL_EVENTS: Final = frozenset(
 
 @dataclass(slots=True, kw_only=True)
 class UnreplicatedLog:
-    """The transactions that only a former source has, as read from its binary log.
+    """The transactions that only a former source has, as read from its binary log and saved in
+    `file`.
 
-    `inexact` says why they cannot be undone, or is empty. `mistake` holds their row changes up to
-    that obstacle.
+    `inexact` says why the transactions cannot be undone, or is empty if they can. `mistake` holds
+    their row changes, up to the first change that cannot be undone.
     """
 
     file: Path
@@ -96,7 +97,9 @@ class _UnreplicatedEventReader:
         self._own = own
         self._saved = saved
         self._description = b""
-        """The latest format description event, until it has been written to the file."""
+        """The binlog's latest FORMAT_DESCRIPTION event. It is written to the saved binlog file
+        before the next unreplicated event, and then cleared.
+        """
         self._crc_bytes = 0
         self._is_own = False
 

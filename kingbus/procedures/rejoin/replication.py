@@ -61,26 +61,30 @@ class Replication:
         self._is_set_up = False
         self._replaces = False
         self.tls: Mapping[str, str] = {}
-        """The TLS settings of the channel."""
+        """The TLS options (such as `SSL`) of the replication channel through which the server
+        replicates from the relay.
+        """
         self.keeps_position = False
 
     def start(
         self, server: Server, *, recorded: Mapping[str, str], tls: Mapping[str, str], replaces: bool
     ) -> None:
-        """Start replicating from the relay, and wait until replication works. Raises KingbusError.
+        """Make `server` replicate from the relay, and wait until replication works. Raises
+        KingbusError.
 
-        The server's channel for the source's transactions is kept if it leads to the relay. A
-        channel to the source is kept too, unless `replaces` is set. Any other such channel is
-        pointed at the relay. A new channel gets the `recorded` TLS settings, and `tls` overrides
-        individual settings.
+        If the server already has a replication channel to the relay, that channel is only started.
+        So is a channel directly to the source, unless `replaces` is set. Any other channel that
+        delivers the source's transactions is pointed at the relay. A new channel gets the TLS
+        options in `recorded`, and `tls` overrides individual options.
         """
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
         server.perform(statements.detach_statements(state.dialect, temporary))
         history = build_source_history(relay, relay.executed)
         channels = classify_replication_channels(server, state, self._account, history)
-        # Ignore stopped channels of unknown origin, so that a former source's leftovers do not keep
-        # a guard from making it a replica.
+        # Ignore stopped replication channels whose origin cannot be determined. A former source
+        # often has such leftovers, and they must not keep the failover guard from making that
+        # server a replica.
         counted = [e for e in channels if e.origin is not Origin.UNKNOWN or not e.link.is_stopped]
         kept = choose_channel_for_source(state, counted)
         if replaces:
@@ -106,10 +110,11 @@ class Replication:
     def _poll_replication(
         self, server: Server, name: str, before: Facts, relayed: GtidSet
     ) -> str | None:
-        """Poll the channel, and set it up again if that can fix an error.
+        """Check once whether the replication channel `name` works, and configure it again if that
+        can fix a login or TLS error.
 
-        Returns None once the server has applied something or has all transactions, and otherwise
-        what to wait for.
+        Returns None once the server has applied a transaction or has all GTIDs in `relayed`.
+        Otherwise returns a text that says why the caller must keep waiting.
         """
         now = look(server)
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
@@ -160,7 +165,8 @@ class Replication:
         self._set_gtid_position(server, look(server))
         server.perform(
             attachment.attaching(
-                # Pass no former primaries, because gtid_slave_pos has already been set above.
+                # An empty `primary_ids` keeps `attaching` from changing MariaDB's gtid_slave_pos,
+                # which `_set_gtid_position` has already set.
                 sources | {"primary_ids": []},
                 nodes[0],
                 dialect,

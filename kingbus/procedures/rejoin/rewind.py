@@ -54,7 +54,9 @@ help.
 
 
 def is_pending(server: Server) -> bool:
-    """Return whether a rewind has begun at this server and has not finished."""
+    """Return whether an earlier `kingbus source rejoin --rewind` was interrupted on this server, as
+    shown by its leftover schema `kingbus_rewind`.
+    """
     return (REWIND_SCHEMA_NAME,) in server.rows("SHOW DATABASES")
 
 
@@ -81,8 +83,8 @@ def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake)
                 with suppress(ServerError):
                     server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             raise
-        # Store the pending GTID reset separately, because the row changes cancelled each other out
-        # and no undo transaction ran.
+        # The undo transaction normally also inserts the row that records the pending GTID reset. If
+        # the row changes cancelled each other out, no such transaction ran, so insert the row now.
         if not report.applied:
             server.ask(note)
         _reset_gtids(old, split)
@@ -90,9 +92,11 @@ def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake)
 
 
 def finish(old: OldSource) -> bool:
-    """Finish an interrupted rewind. Return False if that rewind had not changed any row.
+    """Finish an interrupted `kingbus source rejoin --rewind` by removing the GTIDs of the
+    transactions whose rows were already undone. Return False if the interrupted command had not
+    changed any row.
 
-    Raises InexactRewindError if the server has committed something since.
+    Raises InexactRewindError if the server has committed something since the interruption.
     """
     with alone(old) as server:
         # FOR UPDATE waits for any commit that the interrupted command has already sent.
@@ -149,8 +153,9 @@ def _undo_row_changes(account: Account, mistake: Mistake, note: str, report: Und
 
 
 def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
-    """Delete the server's binary log, and reset its GTIDs to `split.kept`. The relay holds the kept
-    transactions that were in that log.
+    """Remove the GTIDs of the undone transactions from a former source, by deleting its binary log
+    and setting its GTID state to `split.kept`. No transaction is lost, because the relay has the
+    replicated transactions of that log.
     """
     # Make the server read-only first, because a commit during the reset would keep its rows but
     # lose its GTID.

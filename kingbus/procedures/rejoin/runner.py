@@ -61,7 +61,9 @@ __all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "isolate"]
 
 REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
 LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
-"""The `wait_timeout` of the session that holds the lock, which is idle during an undo."""
+"""The `wait_timeout` of the MySQL session that holds the named lock of `kingbus source rejoin`. It
+is long because that session is idle while another session undoes transactions.
+"""
 LOCK_WAIT_SECONDS_MAX: Final = 8
 STOP_REPLICA_SECONDS_MAX: Final = 120.0
 JOURNAL_REQUEST_SECONDS_MAX: Final = 3.0
@@ -87,8 +89,9 @@ class RejoinOptions:
     replica_user: tuple[str, Secret] | None = None
     listeners: Sequence[Address] = ()
     adds: bool = False
-    """Whether to record the server regardless of its identity, as `instance add` and `instance
-    seed` do.
+    """Whether the server is being added to the cluster's list of database servers (`kingbus
+    instance add` or `instance seed`). Its UUID then need not match an earlier record of the same
+    address.
     """
     is_seeded: bool = False
     may_promote: bool | None = None
@@ -171,7 +174,9 @@ def _fence_persistently(old: OldSource) -> Facts:
 
 
 def _stop_mariadb_scheduled_events(server: Server, before: Facts) -> list[str]:
-    """Keep scheduled events from running at a former MariaDB source. Returns notes."""
+    """Keep scheduled events (CREATE EVENT) from running on a former MariaDB source, where
+    `read_only` does not stop them. Returns a note for the operator if that fails.
+    """
     if not before.dialect.is_mariadb:
         return []
     return list(events.stop_events_at_old_source(server, look(server), was_on=before.runs_events))
@@ -190,7 +195,10 @@ def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> Rebu
 
 
 def configuration_notes(state: Facts) -> list[str]:
-    """Return a note on what a replica without SET PERSIST needs in its configuration file."""
+    """Return a note that tells the operator to make the replica read-only and disable semi-sync in
+    its configuration file. The list is empty if the server supports SET PERSIST, which makes that
+    unnecessary.
+    """
     if state.dialect.can_persist:
         return []
     variable = "read_only" if state.dialect.is_mariadb else "super_read_only"
@@ -224,7 +232,9 @@ class Rejoin:
         )
         self._old = OldSource(options.account.at(options.address), report=report)
         self._keeps_own = False
-        """Whether the server was added with --no-promote, and so may have other transactions."""
+        """Whether the server may keep transactions that the source lacks. That is allowed for a
+        replica that was added with `--no-promote`, because it never becomes the source.
+        """
 
     @property
     def _server(self) -> Server:
@@ -268,14 +278,17 @@ class Rejoin:
                 api.put_binlog_syncer_rejoined({"server_uuid": state.uuid}, channel=options.channel)
 
     def _check_copy_is_complete(self, entry: Instance, state: Facts) -> None:
-        """Refuse a server that may have only a part of a copy, which its GTIDs would not show."""
+        """Refuse to make the server a replica while `kingbus instance seed` or the import of an SQL
+        dump may have left its data incomplete. The server's GTIDs would not reveal that.
+        """
         if entry.role == ROLE_SEEDING and not self._options.is_seeded:
             raise InexactRewindError("a copy to it has begun, and has not ended")
         if state.loading:
             raise KingbusError(f"{self._address}: {state.loading}", hint="wait until it has ended")
         if self._options.only_unconfirmed and entry.awaits_rejoin:
-            # Refuse a server whose binary log was reset by somebody else. A rewind resets the log
-            # too, so record the start time, by which the next run recognizes its own rewind.
+            # Refuse a server whose binary log was reset by somebody else, as happens when a dump is
+            # loaded. `--rewind` resets the log too, so the server's start time is recorded below.
+            # If that time is unchanged, a repeated command knows that kingbus did the reset.
             is_ours = entry.started == state.started or rewind.is_pending(self._server)
             if state.executed and state.purged.contains(state.executed) and not is_ours:
                 raise InexactRewindError("its binary log was reset, as for loading a dump")
@@ -303,8 +316,9 @@ class Rejoin:
         try:
             self._member.api.put_instances(edit, channel=self._options.channel)
         except AdminApiError as error:
-            # Ignore this error in a plain rejoin, which must also work while a member is too old to
-            # record instances.
+            # The API answers 503 while a cluster member runs a version that cannot record database
+            # servers. `kingbus source rejoin` must work even then, so only adding a new server
+            # fails.
             if self._options.adds or error.status != HTTPStatus.SERVICE_UNAVAILABLE:
                 raise
 
@@ -313,7 +327,8 @@ class Rejoin:
         if not (self._options.rewinds or self._keeps_own):
             self._refuse_own_transactions(before)
         state = _fence_persistently(self._old)
-        # Report the restart now, because a rewind removes the binlog files that show a crash.
+        # Report the server's last restart to the relay before any transaction is undone. The undo
+        # deletes the server's binlog files, which are the evidence of a crash.
         self._report_restart_to_relay(state)
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
@@ -340,8 +355,9 @@ class Rejoin:
             self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
 
     def _attach_server_to_relay(self, entry: Instance, before: Facts) -> None:
-        # Until now, MariaDB's administrators may have written, and their commits may be waiting for
-        # semi-sync.
+        # Make the server read-only once more. MariaDB lets administrators write despite
+        # `read_only`, so new commits may be waiting for semi-sync, and switching semi-sync off
+        # would confirm them.
         state = self._old.shut()
         self._check_no_own_transactions(state)
         # Switch semi-sync off, and remove its persisted settings too.

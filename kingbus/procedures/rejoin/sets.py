@@ -48,19 +48,22 @@ def split_mariadb_gtids(
         elif last > unknown.end_of(key) or (
             split_domain_server_key(key)[1] == server_id and key in ends
         ):
-            # Count the transaction as existing only here, because another server has reused its
-            # sequence number.
+            # This MariaDB transaction exists only on the former source: the relay has the same
+            # sequence number, but from a different server.
             own.add(key, "", last, last)
         else:
-            # Count the transactions as shared, because they are older than the logs of the relay
-            # and the source.
+            # These MariaDB transactions are older than the oldest binlog file of the relay, so they
+            # cannot be checked. Assume that they were replicated.
             kept.add(key, "", 1, last)
     return GtidSplit(kept=kept, own=own)
 
 
 def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
-    """Return whether the server's GTIDs in `logged` are as a rewind leaves them before or after the
-    reset, so that nobody else has written.
+    """Return whether nobody has written to a former source while its unreplicated transactions were
+    being undone.
+
+    `logged` is the server's current GTID state. It must either be the state from before the undo,
+    or be empty because the binary log was already reset.
     """
     whole = split.kept.union(split.own)
     # On MariaDB, accept a subset of the domains, because some may appear only in gtid_slave_pos.

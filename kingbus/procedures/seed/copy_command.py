@@ -104,7 +104,10 @@ def check_command_can_start(command: str) -> None:
 
 
 def build_command_environment(account: Account, *, donor: str, target: str) -> dict[str, str]:
-    """Build the command's environment from the operator's login and the two addresses."""
+    """Build the environment variables for the copy command of `kingbus instance seed --with`. They
+    give the command the addresses of the servers to copy from and to, and the operator's database
+    user and password.
+    """
     origin, destination = Address.parse(donor), Address.parse(target)
     return {name: value for name, value in os.environ.items() if name != "SEED_CHECK"} | {
         "DONOR_HOST": origin.host,
@@ -128,7 +131,9 @@ def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
 
 
 def run(command: str, environment: Mapping[str, str]) -> int:
-    """Run the command with our standard streams, and return its exit status."""
+    """Run the operator's copy command in a shell, with this process's stdin, stdout and stderr, and
+    return its exit status.
+    """
     sys.stdout.flush()
     return subprocess.call(command, shell=True, env=environment)  # noqa: S602
 

@@ -27,7 +27,9 @@ from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE, Instance
 
 _FLAWS_IRRELEVANT_TO_DONORS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
-"""Flaws that prevent a server's promotion, but say nothing about its data."""
+"""The problems, such as missing privileges, that keep a replica from being promoted but say nothing
+about its data. `kingbus instance seed` may still copy from such a replica.
+"""
 _FLAWS_ALLOWED_IF_NAMED: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
 """The problems that keep a server from being chosen automatically as the origin of a copy. An
 operator may still name such a server with `--from`.
@@ -39,8 +41,9 @@ _STALL_SECONDS_MAX: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Donor:
-    """The server to copy. `suspect` says why its rows may differ from the source's; the copy
-    inherits that mark.
+    """The server from which `kingbus instance seed` copies the data. `suspect` says why that
+    server's rows may differ from the source's, or is empty. A copy of a suspect server is marked as
+    suspect too.
     """
 
     facts: Facts
@@ -48,7 +51,8 @@ class Donor:
 
 
 class DonorChooser:
-    """Finds a donor for the instance `target`. The callback `check` raises KingbusError if a donor
+    """Chooses the server (the donor) from which `kingbus instance seed` copies the data to the
+    server `target`. The callback `check` makes further checks, and raises KingbusError if a donor
     is unusable.
     """
 
@@ -68,11 +72,12 @@ class DonorChooser:
         self._status = member.api.get_binlog_syncer_status(channel=channel)
 
     def choose(self, named: str, report: Callable[[str], None]) -> Donor:
-        """Return the `named` donor, else a replica that could be promoted, else the source.
-
-        Raises KingbusErrors.
+        """Choose the server to copy from: the address `named` if the operator gave one, else a
+        replica that is fit for promotion, else the source. Raises KingbusError if the named server
+        or the source is unusable.
         """
-        # Try the last recorded replica first, since guards prefer the first for a promotion.
+        # Try the replicas in reverse order of recording. A failover prefers the first recorded
+        # replica, so that replica should be spared the load of the copy.
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
             if entry.role == ROLE_REPLICA and entry.address != self._target.address:
                 try:
@@ -103,13 +108,15 @@ class DonorChooser:
             self._check_transactions(facts, report, is_the_source=is_the_source)
             if not is_the_source and (self._target.may_promote or not is_named):
                 self._check_tables(server, report)
-            # Run the caller's check last, because it may install a plugin.
+            # Run the caller's check last, because it may install the clone plugin, which a server
+            # that fails another check should not get.
             self._check(server, facts)
         return Donor(facts, suspect)
 
     def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
         """Refuse a donor that lacks tables of the source, before the target's data is erased."""
-        # Ignore errors, because the source may be down. The finished copy is compared again later.
+        # Skip the comparison if a server cannot be queried, because a copy must be possible while
+        # the source is down. The finished copy is compared with the source again later.
         with suppress(ServerError):
             if lacking := describe_missing_tables(
                 self._member, self._channel, self._account, donor, report
@@ -139,7 +146,10 @@ class DonorChooser:
             self._wait_for_relay_to_catch_up(facts, report)
 
     def _wait_for_relay_to_catch_up(self, source: Facts, report: Callable[[str], None]) -> None:
-        """Wait until the relay has what the source has logged, while the relay makes progress."""
+        """Before copying from the source, wait until the relay has received all transactions in the
+        source's binary log. Raises KingbusError if the relay receives nothing for
+        `_STALL_SECONDS_MAX`.
+        """
         loop, last = Loop(self._member, _STALL_SECONDS_MAX, report, quiet=2.0), ""
         logged = source.executed.subtract(source.purged)
 
@@ -161,7 +171,10 @@ class DonorChooser:
             ) from error
 
     def _check_donor_is_promotable(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
-        """Refuse a replica that could not be promoted."""
+        """Raise KingbusError if the replica to copy from has a problem that would keep it from
+        becoming the source, because the copy would have the same problem. Some problems are
+        accepted if the operator named the replica (`is_named`).
+        """
         (row,) = self._member.api.get_binlog_syncer_candidates(
             to=entry.address,
             accept_loss=True,

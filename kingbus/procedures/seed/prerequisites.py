@@ -140,7 +140,9 @@ def _check_keyring(server: Server, donor: Server) -> None:
 
 
 def _check_login(server: Server, donor: Server) -> None:
-    """Refuse a copy whose accounts, which are the donor's, would not admit this command."""
+    """Raise KingbusError if this command could no longer log in at `server` after the clone. CLONE
+    replaces the server's accounts with the accounts of `donor`.
+    """
     client, account = server.rows("SELECT USER(), CURRENT_USER()")[0]
     if donor.rows("SELECT USER()")[0][0] == client:
         return

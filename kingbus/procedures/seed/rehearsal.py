@@ -68,7 +68,10 @@ class CloneDryRun:
             ) from refusal
 
     def _attempt_trial_clone(self, donor: Server) -> ServerError | None:
-        """Return the error that a real clone would begin with, if there is one."""
+        """Run CLONE INSTANCE into a directory that cannot be created, so that MySQL makes all its
+        checks but copies nothing. Return the error with which a real clone of `donor` would fail at
+        its start, or None.
+        """
         server = self._server
         # The comment tells `clone.is_running` that this clone replaces nothing.
         statement = f"/* rehearsal */ {clone.statement(donor.address, self._account)}"

@@ -45,8 +45,9 @@ _RETRY_HINT: Final = "fix the cause, and run the command again"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedOptions:
-    """The settings of a seed. `command` is a shell command that copies instead of CLONE. `needs`
-    are the privileges for attaching the server later.
+    """The options of `kingbus instance seed`, which replaces a server's data with a copy of another
+    server's. `command` is a shell command that copies instead of CLONE. `needs` are the privileges
+    that are needed afterwards to make the server a replica.
     """
 
     address: str
@@ -78,11 +79,13 @@ class Seed:
     ) -> None:
         self.notes: list[str] = []
         self._inherited = ""
-        """Why the copy's rows may be wrong because the server that it was copied from may have lost
-        rows, or "".
+        """The reason why the new copy's rows may differ from the source's, if the server that was
+        copied is itself marked as suspect. Otherwise an empty string.
         """
         self._lacking = ""
-        """The tables of the source that the copy lacks."""
+        """The names of the source's tables that are missing or empty on the new copy, formatted for
+        a message, or an empty string.
+        """
         self._member = member
         self._options = options
         self._report = report
@@ -121,8 +124,9 @@ class Seed:
         return self._inherited
 
     def check_result(self) -> None:
-        """Raise KingbusError if the copy may be promoted but lacks tables. Add a note if its data
-        may be wrong for any other reason.
+        """At the end of `kingbus instance seed`, tell the operator if the new replica's data may
+        differ from the source's. Raise KingbusError if the replica lacks tables although it is
+        meant to be promotable. Otherwise only add a note.
         """
         address, user = self._address, self._options.account.user
         entry = roles.fetch_instance_by_address(self._member, self._options.channel, address)
@@ -134,7 +138,8 @@ class Seed:
             raise KingbusError(text, hint=hint)
         self.notes.append(f"{text}. To compare its rows: {instance_verify_command(address)}")
 
-    # -- the two ways to copy ---------------------------------------------------------------
+    # The following methods copy the data, either with MySQL's clone plugin or with the shell
+    # command of `--with`.
 
     def _copy_with_clone_plugin(self, entry: Instance) -> None:
         server, account = self._server, self._options.account
@@ -159,9 +164,10 @@ class Seed:
                 tables = list_user_tables(other)
             self._prove_relay()
         self._prepare_target_for_copy(entry, facts)
-        # Record the start time only now, and only for a clone, because
-        # `_has_finished_earlier_clone` relies on it. A repeated run does not know the donor, so it
-        # must not accept the clone of a suspect donor.
+        # Record the server's start time just before the clone. If this command is interrupted, a
+        # changed start time tells the next run that the clone finished and restarted the server.
+        # Record nothing if the donor's data is suspect: the next run would not know that, so it
+        # must clone again.
         if not self._inherited:
             self._member.api.put_instances(
                 {"address": self._address, "started": facts.started}, channel=self._options.channel
@@ -240,7 +246,7 @@ class Seed:
                 f"the copy lacks {escape_and_truncate(lacks, 300)}", hint=_RETRY_HINT
             )
 
-    # -- the steps that they share ----------------------------------------------------------
+    # The following steps are shared by both ways of copying, CLONE and `--with`.
 
     def _check_target_may_be_erased(self, entry: Instance, facts: Facts) -> None:
         """Refuse a server whose data must not be erased, or that could not become a replica. This
@@ -283,9 +289,11 @@ class Seed:
         self._acquire_seed_lock(facts)
 
     def _check_channels(self, facts: Facts) -> None:
-        """Refuse to remove a running channel from another source.
+        """Raise KingbusError if the server to overwrite is replicating from a server other than the
+        relay or its sources, because the copy would remove that replication channel.
 
-        `--erase` allows that for a server's only channel, since the server then gets a new purpose.
+        With `--erase`, a server's only channel may be removed, since the operator is then
+        repurposing the server.
         """
         if not facts.links or (self._options.erases and len(facts.links) == 1):
             return
@@ -336,14 +344,15 @@ class Seed:
         return donor.facts
 
     def _may_promote(self, entry: Instance) -> bool:
-        """Return whether the copy should be a promotion candidate. A recorded --no-promote stays in
-        force after a seed.
+        """Return whether the server may be promoted to source after its data has been copied. If
+        the server was earlier added with `--no-promote`, that setting stays in force.
         """
         return self._options.may_promote and (entry.may_promote or not entry.identity)
 
     def _prepare_target_for_copy(self, entry: Instance, facts: Facts) -> None:
-        """Record the role `seeding`, delete the server's GTIDs, and let only administrators write
-        there.
+        """Prepare the server to be overwritten by a copy. Record its role in the cluster as
+        `seeding`, so that no failover uses it, let only administrators write to it, and delete its
+        GTIDs.
         """
         # Check again that the server is not the source, because a promotion may have chosen it
         # while the other checks ran.

@@ -21,7 +21,9 @@ from kingbus.statements.statement import Table
 
 
 class Origin(Enum):
-    """Where a channel gets its transactions from."""
+    """The kind of server from which a database server's replication channel gets its transactions:
+    the relay, the source, or another server.
+    """
 
     RELAY = auto()
     SOURCE = auto()
@@ -31,7 +33,9 @@ class Origin(Enum):
     former source.
     """
     OTHER = auto()
-    """A server with another history, such as a second source."""
+    """The replication channel leads to a server whose transactions are unrelated to the relay's
+    source, as in multi-source replication.
+    """
     UNKNOWN = auto()
 
 
@@ -52,8 +56,8 @@ class History:
     source_place: str = ""
 
     def has_other_writers(self, gtids: GtidSet) -> bool:
-        """Return whether some of `gtids` were written by a server that never wrote to the source's
-        history.
+        """Return whether `gtids` includes a server UUID (or MariaDB server id) that occurs in none
+        of the GTIDs of the relay and its source.
         """
         return not gtids.uuids() <= self.gtids.uuids()
 
@@ -91,7 +95,9 @@ class Channel:
 
     @property
     def gtids(self) -> GtidSet:
-        """Return the transactions that the channel has brought, or could bring."""
+        """The GTIDs that this replication channel has received, together with those that its
+        upstream server has and could still send.
+        """
         return self.seen.union(self.upstreams[0].gtids) if self.upstreams else self.seen
 
     @property
@@ -120,8 +126,8 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
         upstream.facts.uuid if upstream else identify_connected_server(link, is_mariadb=is_mariadb)
     )
     gtids = channel.gtids
-    # Use the address only if the identity is unknown, because one listener serves all channels of
-    # the relay.
+    # Identify the upstream server by its UUID if possible. The address is only a fallback, because
+    # one kingbus address can relay several different sources.
     name = peer or link.address
     if name in history.relay:
         return Origin.RELAY
@@ -228,8 +234,9 @@ def _channel_preference_key(channel: Channel) -> tuple[bool, bool, bool]:
 
 
 def _is_channel_origin_proven(channel: Channel) -> bool:
-    """Return whether the origin of a MariaDB channel is known from better evidence than its
-    GTIDs.
+    """Return whether a MariaDB replication channel was classified by more than its GTIDs, which two
+    unrelated MariaDB sources can share. That is so if the channel leads to the relay, its upstream
+    server answered, or it has never applied anything.
     """
     is_unused = not channel.link.executed_until[0]
     return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused

@@ -31,8 +31,8 @@ class Request:
     """The id of the promotion to which this failover belongs, or 0."""
 
     def _build_request_body(self) -> Failover:
-        """Build the request body from the fields that are set, because members of version 0.2.0
-        refuse unknown fields.
+        """Build the JSON body of the failover request. Fields with default values are omitted,
+        because kingbus 0.2.0 rejects fields that it does not know.
         """
         body: Failover = {"to": self.to} if self.to else {}
         if self.accept_errant:
@@ -61,8 +61,8 @@ class Request:
         return found
 
     def change(self, api: "AdminClient", *, is_repeatable: bool = False) -> FailoverData:
-        """Switch the relay to the candidate. With `is_repeatable`, the call also succeeds if the
-        candidate is already the source.
+        """Ask the relay to replicate from the candidate server instead of its current source. With
+        `is_repeatable`, the call also succeeds if the candidate is already the source.
         """
         from kingbus.admin.api.client import AdminApiError
 

@@ -15,7 +15,9 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 
 PROBE_CHANNEL: Final = "kingbus_probe"
-"""The replication channel with which `instance add` tries a server's login at the relay."""
+"""The name of the temporary replication channel that `kingbus instance add` creates on a server, to
+test whether that server can log in at the relay.
+"""
 
 
 class PromotionError(KingbusError):
@@ -27,8 +29,8 @@ class ConcurrentPromotionError(PromotionError):
 
 
 def is_temporary(link: ReplicaStatus) -> bool:
-    """Return whether the replication channel is a temporary channel of a promotion or of a trial
-    login.
+    """Return whether kingbus created this replication channel only temporarily, either to let a
+    server catch up before its promotion or to test a login at the relay.
     """
     return link.user.startswith(relay_users.PROMOTION_USER_PREFIX) or link.name == PROBE_CHANNEL
 
@@ -78,13 +80,15 @@ class Reachability(Enum):
     ANSWERS = auto()
     LOST = auto()
     HIDDEN = auto()
-    """The server is alive, since it answers the relay or refuses the login, but this command cannot
-    make it read-only.
+    """The old source is alive, since it answers the relay or rejects this command's login. But this
+    command has no session there, and so cannot make the server read-only.
     """
     FULL = auto()
     """The server has reached its connection limit."""
     GONE = auto()
-    """There is no old source, or its address now leads to another server."""
+    """The relay has no previous source, or that source's address now leads to a different
+    server.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

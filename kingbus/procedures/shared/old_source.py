@@ -26,7 +26,9 @@ from kingbus.servers.server import Server
 from kingbus.texts import escape_and_truncate
 
 LOGIN_TIMEOUT_SECONDS: Final = 1.0
-"""The timeout of a login, and so the delay that a frozen server causes."""
+"""The timeout in seconds for logging in at the source that is being replaced. It is short because a
+hung server delays the failover by this long.
+"""
 QUICK_RESPONSE_SECONDS: Final = 0.2
 QUERY_TIMEOUT_SECONDS: Final = 3.0
 READ_ONLY_LOCK_WAIT_SECONDS: Final = 1.0
@@ -84,8 +86,8 @@ class OldSource:
 
     @property
     def server(self) -> Server:
-        """The connection to the old source. Use it only between `observe` and the next
-        `begin_observing`.
+        """The connection to the source that is being replaced. Do not use the connection between
+        `begin_observing` and the next `observe`, because a background thread is using it then.
         """
         return self._server
 
@@ -135,7 +137,8 @@ class OldSource:
             found.reach is Reachability.LOST
             and (is_heard or run_in_daemon_thread(self._is_heard)).result()
         ):
-            # The relay reaches the server, so try again on a new connection with a longer timeout.
+            # This command's query failed, but the relay still reaches the server, so the server is
+            # alive. Try once more on a new connection with a longer timeout.
             self._server = self._server.twin()
             return self._read_server_state(otherwise=Reachability.HIDDEN)
         return found
@@ -160,7 +163,7 @@ class OldSource:
                 reach=reach, address=self.address, why=str(error), lacks_account=lacks
             )
 
-    # -- stopping its writes ----------------------------------------------------------------
+    # The following methods stop writes on the source that is being replaced.
 
     def fence(self, state: Facts, *, kills: bool) -> str:
         """Make the server read-only. Return "" on success, or a description of what blocks the
@@ -218,7 +221,9 @@ class OldSource:
         raise PromotionError(why, hint="see SHOW PROCESSLIST there")
 
     def unlock(self) -> None:
-        """Let MariaDB's administrators and its applier write again."""
+        """Release the global read lock that `fence` took on a MariaDB server, so that
+        administrators and the replication applier can write again.
+        """
         if self._is_locked:
             self._is_locked = False
             self._server.ask("UNLOCK TABLES")
@@ -253,7 +258,8 @@ class OldSource:
                     self._kill_blocking_sessions(other, state, fenced, own)
                 fenced.result()
             finally:
-                # Switch to a new connection, because the background thread still uses the old one.
+                # The background thread is still waiting for SET read_only on the current
+                # connection, so later statements need a new connection.
                 if not fenced.done():
                     self._server = server.twin()
 

@@ -29,10 +29,11 @@ def has_started_read_only(facts: Facts) -> bool:
 def would_write_without_semi_sync(
     relay: RelayState, before: SettingsBeforeFence, facts: Facts
 ) -> bool:
-    """Tell whether undoing a fence would let the source confirm commits without the relay.
+    """Return whether making the source writable again, after a cancelled promotion, would let it
+    confirm commits without waiting for the relay.
 
-    That happens if the source has restarted during the promotion and has forgotten semi-sync. The
-    relay's log then still has the earlier settings, or says that no commit can be lost.
+    That happens if the source restarted during the promotion and came back with semi-sync off,
+    while the cluster still assumes that semi-sync is on and that no commit can be lost.
     """
     was_on = (relay.former_semi_sync or {}).get("enabled") == "ON" or not relay.known_loss
     is_relied_on = relay.asks_for_semi_sync and relay.keeps_promotions and was_on

@@ -41,7 +41,10 @@ _EMPTY_SOURCE_RECORD: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "",
 
 
 class Relay:
-    """The requests of a promotion to the relay. All methods block, and raise AdminApiError."""
+    """Makes the admin API requests that are needed to promote a server to source or to attach a
+    replica: reading the relay's state, checking the candidate server, and managing replication
+    users. All methods block, and raise AdminApiError.
+    """
 
     def __init__(self, member: Member, request: Request) -> None:
         self._member = member
@@ -108,9 +111,11 @@ class Relay:
         self._member.api.put_instances(body, channel=self._channel)
 
     def note_fence(self, relay: RelayState, source: Facts) -> None:
-        """Record that a guard may make the source writable again if the promotion is called off.
+        """Before a promotion makes the source read-only, record in the cluster that the failover
+        guard (`kingbus guard`) may make it writable again if the promotion is cancelled.
 
-        Nothing is recorded if an operator has made the source read-only.
+        Nothing is recorded if an operator has made the source read-only, because the guard must not
+        override that.
         """
         row = self.instances(relay).get(source.address)
         if (
@@ -142,7 +147,9 @@ class Relay:
         """Record the start time of a writable source with semi-sync enabled, so that a later
         restart can be recognized.
         """
-        with suppress(AdminApiError):  # Ignore errors, because a guard also records the start time.
+        # An API error is harmless, because a running `kingbus guard` stores the source's start time
+        # too.
+        with suppress(AdminApiError):
             if relay.keeps_instances and source.is_writable:
                 body: EditInstance = {"address": source.address, "started": source.started}
                 self._member.api.put_instances(body, channel=self._channel)
@@ -155,9 +162,10 @@ class Relay:
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
 
     def user_name(self, prefix: str, server_id: int, *, otherwise: str) -> str:
-        """Choose the name of this channel's replication user for a server; see `relay_users`.
+        """Choose the name of the user with which the server `server_id` replicates from the relay,
+        such as `replica_2`, without clashing with existing users.
 
-        `otherwise` is the advice for an account that may not manage users.
+        If the API account may not manage users, raises PromotionError with `otherwise` as its hint.
         """
         return relay_users.choose(
             prefix, server_id, self._channel, self._fetch_relay_users(otherwise)
@@ -171,7 +179,8 @@ class Relay:
                 raise
             if not self._channel:
                 raise self._missing_admin_role_error(otherwise) from error
-            # Ask again for this channel alone, because the API account may be limited to it.
+            # The API account may not list all users. It may be restricted to one replication
+            # channel, so request only that channel's users.
             return self._fetch_channel_users(otherwise)
 
     def _fetch_channel_users(self, otherwise: str) -> list[UserData]:
@@ -210,12 +219,14 @@ class Relay:
         return name, password
 
     def drop_user(self, prefix: str, server_id: int) -> str:
-        """Drop the user that `create_user` has made. Return its name, or "" if there is none."""
+        """Remove the replication user that `create_user` created at the relay for the server
+        `server_id`. Return the user's name, or "" if no such user exists.
+        """
         try:
             users = self._fetch_relay_users(otherwise="")
         except PromotionError:
-            # There is nothing to drop, because an account that may not list users cannot have
-            # created this one.
+            # This API account may not even list users, so it cannot have created the replication
+            # user, and there is nothing to remove.
             return ""
         name = relay_users.choose(prefix, server_id, self._channel, users)
         if all(user["name"] != name for user in users):

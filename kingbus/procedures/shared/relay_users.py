@@ -18,9 +18,13 @@ REPLICA_USER_PREFIX: Final = "replica_"
 PROMOTION_USER_PREFIX: Final = "promotion_"
 """The prefix of the user with which a candidate catches up during its promotion."""
 PROBE_USER_PREFIX: Final = "probe_"
-"""The prefix of the user with which a server tries to log in before it is attached."""
+"""The name prefix of the temporary relay user with which kingbus tests that a database server can
+log in at the relay, before making that server a replica.
+"""
 REPLICA_USER_OPTION_HINT: Final = "name one with --replica-user"
-"""The advice for an operator who may not create users."""
+"""The error hint for an operator whose API account may not create a replication user at the relay:
+name an existing user instead.
+"""
 
 _USER_NAME_CHARS_MAX: Final = 32
 """MySQL's limit for the name of a user."""
@@ -52,7 +56,10 @@ def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData
 
 
 def _is_reusable(user: UserData, channel: str) -> bool:
-    """Tell whether a user is exactly what a command would have created for this channel."""
+    """Return whether an existing relay user can be taken over as a replica's user. It must look
+    like a user that kingbus creates: the role `replication` on this channel, any host, and no table
+    filter or other option.
+    """
     has_options = user.get("tables") or user.get("queries_as") or user.get("listener_of")
     kind = user["channel"], user["role"], user.get("host", "%")
     return kind == (channel, "replication", "%") and not has_options

@@ -95,8 +95,9 @@ def send_server_observation(
 
 
 class SightingReporter:
-    """Reports the observations (sightings) of one server to the relay, leaving out any that equal
-    the previous observation.
+    """Reports one database server's start time, flush settings and replication filters to the
+    relay, which decides from them whether the server may have lost rows. A report that equals the
+    previous report is normally not sent again.
     """
 
     def __init__(self, member: Member, channel: str) -> None:

@@ -23,7 +23,7 @@ StatementsWithUndo: TypeAlias = dict[str, list[str]]
 """A sequence of statements, each mapped to the statements that undo it."""
 
 
-# -- read-only ------------------------------------------------------------------------------
+# The following functions build the SQL that makes a server read-only or writable.
 
 
 def fence(dialect: Dialect) -> str:
@@ -70,7 +70,7 @@ def make_writable_statements(server: Facts) -> list[str]:
     ]
 
 
-# -- semi-sync ------------------------------------------------------------------------------
+# The following functions build the SQL that installs, enables and disables semi-sync.
 
 
 def installing(server: Facts) -> list[str]:
@@ -92,11 +92,12 @@ def set_semi_sync_statement(semi_sync: SemiSync, value: str, scope: str = "GLOBA
 
 
 def persist_config_marker_statements(server: Facts) -> list[str]:
-    """Build the statement that persists a marker if the server's configuration file enables
-    semi-sync.
+    """If the server's configuration file enables semi-sync, return a SET PERSIST statement that
+    records this fact in a harmless variable (the semi-sync trace level). Otherwise return no
+    statement.
 
-    Run the statement before switching semi-sync on, because afterwards the configured value can no
-    longer be seen.
+    Run the statement before kingbus switches semi-sync on, because afterwards the server no longer
+    shows the configuration file's value.
     """
     if server.semi_sync is None or not server.configures_semi_sync:
         return []
@@ -121,8 +122,9 @@ def disable_semi_sync_statements(server: Facts) -> list[str]:
 def candidate_settings(
     required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool
 ) -> dict[str, str]:
-    """Adapt the required semi-sync settings to the candidate, which must not wait for more replicas
-    than it has.
+    """Return the semi-sync settings for a server that is about to become the source. They are the
+    `required` settings, except that the number of acknowledgements to wait for is capped at the
+    server's semi-sync replicas, counting the relay.
     """
     settings = {name: required[name] for name in own.settings if required.get(name)}
     settings.pop("enabled", None)
@@ -151,7 +153,8 @@ def enable_semi_sync_statements(server: Facts, settings: Mapping[str, str]) -> l
     ]
 
 
-# -- channels -------------------------------------------------------------------------------
+# The following functions build the SQL that starts, stops, creates and removes replication
+# channels.
 
 
 def start(dialect: Dialect, name: str) -> str:

@@ -89,8 +89,9 @@ def classify_replication_channels(
     ]
     has_source = any(each.delivers_source_transactions for each in found)
     for number, channel in enumerate(found):
-        # Accept a channel as unrelated only if another channel delivers the source's transactions,
-        # because an intermediate primary may lately have sent only transactions of its own.
+        # A replication channel whose recent GTIDs look unrelated may still come from an
+        # intermediate primary that has lately sent only its own transactions. So query its upstream
+        # server, unless another channel already delivers the source's transactions.
         is_settled = channel.origin is Origin.OTHER and has_source
         is_direct = channel.origin is Origin.SOURCE and not facts.dialect.is_mariadb
         if not (is_settled or is_direct or channel.origin is Origin.RELAY):
@@ -150,7 +151,10 @@ def _walk_upstream_servers(
 
 
 def list_channels_from_source(facts: Facts, history: History) -> list[ReplicaStatus]:
-    """List the channels through which an intermediate primary may get the source's transactions."""
+    """List the replication channels through which the server in `facts` may receive the source's
+    transactions. These are its channels to the source or the relay, or else all channels that have
+    not received only unrelated GTIDs.
+    """
     is_mariadb = facts.dialect.is_mariadb
     home = [
         each

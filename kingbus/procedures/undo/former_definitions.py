@@ -71,8 +71,9 @@ def _alter_kept_stored_values(
     table, course = shape.table, mistake.course(shape.table)
     if _table_id_predates_ddl(session, table, mistake.timeline, point):
         return True
-    # Require that no column was added, dropped or moved, because MariaDB then writes a hidden
-    # metadata row, which counts as a write to the table.
+    # The table counts as unwritten since the ALTER TABLE only if, among other conditions, no column
+    # was added, dropped or moved. For such a change MariaDB writes a hidden metadata row, which
+    # advances the table's UPDATE_TIME.
     columns = trace_column_changes(step for step in course.steps if step.point >= point)
     is_untouched = (
         later.is_whole
@@ -116,9 +117,9 @@ def _table_id_predates_ddl(
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
         (table.schema, start),
     )
-    # Collect the DDL statements that may have touched the other table since, because creation times
-    # have only whole seconds, and TRUNCATE assigns a new table ID without changing the creation
-    # time.
+    # An older table with a higher InnoDB ID is proof only if no recent DDL may have given that
+    # table a new ID. Its creation time cannot show this, because the time has only whole seconds
+    # and TRUNCATE does not change it. So collect the recent DDL statements.
     since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
     return any(
         not any(each.may_change_table(Table(table.schema, name)) for each in since)

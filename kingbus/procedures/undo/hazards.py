@@ -57,11 +57,11 @@ def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
 def trigger_hazards(
     shape: TableStructure, kinds: Collection[str], shadows: Collection[Table] = ()
 ) -> Iterator[Hazard]:
-    """Yield a hazard for each trigger that may write other rows when the undo makes `kinds` of
-    changes.
+    """Yield a reason to refuse the undo for each trigger that the undo's statements (`kinds`:
+    insert, update or delete) would fire and that may change other rows.
 
-    A trigger that writes only to `shadows`, the shadow tables of online schema changes, is harmless
-    because it repeats the undo there.
+    A trigger that writes only to `shadows`, the table copies of running online schema changes, is
+    harmless because it repeats the undo in the copy.
     """
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not shape.shows_triggers:
@@ -95,11 +95,12 @@ def cascade_hazards(
     updated: Mapping[str, bool],
     tables: Collection[Table],
 ) -> Iterator[Hazard]:
-    """Yield a hazard for each foreign key whose cascade may have changed rows without logging them.
+    """Yield a reason to refuse the undo for each foreign key through which the transactions to undo
+    may have cascaded. Cascaded changes are not in the binlog, so the undo cannot restore them.
 
-    `kinds` and `updated` come from the `TableChangeDecoder`, and `tables` lists all tables that the
-    mistake changed. A cascaded update is harmless if each child row still has exactly one parent
-    and is not itself restored, because the undo then cascades too.
+    `kinds` are the kinds of row changes, `updated` has the updated columns, and `tables` lists all
+    tables that the transactions changed. A cascaded update is harmless if each child row still has
+    exactly one parent and is not itself restored, because the undo then cascades too.
     """
     lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
     for key in keys_cascading_update(shape, kinds, updated):
@@ -117,9 +118,10 @@ def cascade_hazards(
 def dropped_key_hazards(
     gtid: str, statement: Statement, schemas: Collection[str]
 ) -> Iterator[Hazard]:
-    """Yield a hazard if a statement may have dropped a foreign key in one of the `schemas`.
+    """Yield a reason to refuse the undo if a later DDL statement may have dropped a foreign key in
+    one of `schemas`, the schemas in which the transactions to undo deleted rows.
 
-    These are the schemas in which the mistake deleted rows, so the dropped key may have cascaded.
+    The dropped key may have cascaded that DELETE to rows that are not in the binlog.
     """
     is_near = any(statement.may_change_table(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:

@@ -47,8 +47,8 @@ from kingbus.texts import escape_and_truncate
 
 
 class Preparation:
-    """The first phase of an undo, which fills in the plan and the report without changing any
-    row.
+    """Performs the first phase of `kingbus recover undo`: reads the selected transactions, later
+    DDL and the table definitions, and fills in the undo's plan and report. No row is changed.
     """
 
     def __init__(
@@ -318,11 +318,12 @@ class Preparation:
         *,
         is_log_whole: bool,
     ) -> None:
-        """Record a hazard for a table that is newer than the mistake although the log has no DDL
-        for it.
+        """Handle a table whose creation time is later than the transactions to undo, although the
+        binlog shows no DDL for it. Its columns may have changed, so the undo is refused without
+        `--assume-unaltered`.
 
-        Record only a warning if SET timestamp, or a later copy of the server, can explain the
-        table's creation time.
+        Only a warning is recorded if SET timestamp, or a later copy of the server's data, can
+        explain the creation time.
         """
         uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
         now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]

@@ -41,7 +41,9 @@ class DryRunConstraintChecker:
 
     def __init__(self, session: Session, tables: Sequence[TableUndo], generation: int) -> None:
         self.unchecked: list[str] = []
-        """Descriptions of the checks that only the real run can make. `check` fills this list."""
+        """Descriptions of the constraints and triggers that a dry run cannot check, and that only
+        the real undo will test. `check` fills this list for the dry run's report.
+        """
         self._session = session
         self._generation = generation
         self._works = {work.shape.table: work for work in tables if work.planned}

@@ -15,8 +15,8 @@ REQUIRED_UNDO_PRIVILEGES: Final[PrivilegeNeeds] = (
 SEE_TRIGGERS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see their triggers", both=("TRIGGER",), on=None),
 )
-"""The privilege to see triggers. It is optional: without it, possible triggers count as a
-hazard.
+"""The privilege that lets `kingbus recover undo` see a table's triggers. Without it, the undo
+assumes that there may be triggers, and continues only with `--run-triggers`.
 """
 REPLICA_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = tuple(
     replace(need, purpose="see whether it is a replica, if another server logged the mistake")

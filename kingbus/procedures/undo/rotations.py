@@ -20,10 +20,12 @@ _SAMPLE_ROWS: Final = 1000
 def check_table_rotation(
     session: Session, catalogue: Catalogue, shape: TableStructure, course: SchemaHistory
 ) -> Iterator[str]:
-    """Raise RefusedError if a new table with this table's former name seems to contain its rows.
+    """Check a table to undo that has since been renamed, and whose former name now belongs to a new
+    table. Raise RefusedError if the rows seem to have been copied to the new table, where the undo
+    would miss them.
 
-    Yield a warning for every other non-empty table with such a name, because the rows may have been
-    changed while they were copied.
+    Otherwise yield a warning for each such new table that is not empty, because the rows may have
+    been changed while they were copied.
     """
     for step, table in course.namesakes:
         if _tables_may_share_rows(session, catalogue, shape, table):

@@ -199,7 +199,8 @@ class Undo:
             except RefusedError:
                 if not (generations_left and self._skip_foreign_key_conflicts()):
                     raise
-        # Write the file of skipped rows before the commit, so that no committed undo lacks it.
+        # Save the rows that the undo skips, with their former values, to a JSON file before COMMIT.
+        # If the file cannot be written, nothing is committed.
         if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
             report.skipped_file = write_rows_to_json_file("skipped", rows)

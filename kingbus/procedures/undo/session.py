@@ -70,7 +70,9 @@ class Session:
         self._variables = 0
         self.has_lax_values = False
         self.warnings = 0
-        """The number of server warnings that the inserts of `load` have caused."""
+        """The number of MySQL warnings, such as for a truncated value, that the server has returned
+        for this connection's bulk INSERT statements (`load`).
+        """
         self._client = Client(
             str(address),
             user=user,

@@ -84,8 +84,9 @@ class ShadowTables:
         ]
 
     def _shadows_by_history(self) -> Iterator[tuple[Table, Table]]:
-        """Yield the shadow tables that were swapped in or dropped since, each with its original
-        table.
+        """Yield (copy, original) for each table to undo that was the temporary copy of an online
+        schema change, as shown by later DDL that renamed the copy to the original's name or dropped
+        it.
         """
         history = self._timeline.tables
         for shadow, use in self._uses.items():
@@ -123,10 +124,11 @@ class ShadowTables:
         )
 
     def _shadows_by_triggers(self) -> Iterator[tuple[Table, Table]]:
-        """Yield the shadow tables that triggers fill, each with its original table.
+        """Yield (copy, original) for each table that the triggers of another table fill, as in
+        pt-online-schema-change.
 
-        A table that triggers fill may be a permanent copy with columns of its own. It therefore
-        counts as a shadow only if it cannot be undone like any other table.
+        Such a table may also be a permanent copy with columns of its own. It is therefore yielded
+        only if it cannot be undone like any other table.
         """
         for table in self._with_triggers:
             own = self._catalogue.triggers(table)

@@ -29,8 +29,9 @@ class StageTables:
 
     def __init__(self, logged: TableChangeDecoder, number: int) -> None:
         self.is_wide = False
-        """Whether the real rows are too wide to add the row number `n`. If so, each row is split
-        across two tables, and long strings are stored as TEXT or BLOB.
+        """Whether the table to undo has so many or such large columns that a temporary table cannot
+        hold them plus a row number. If so, each row is split across two temporary tables, and long
+        strings are stored as TEXT or BLOB.
         """
         self._logged = logged
         self._defined = {each.name: each for each in logged.shape.columns if not each.is_hidden}

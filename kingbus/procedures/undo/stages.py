@@ -103,7 +103,7 @@ class UndoSqlBuilder:
         }
         self._names["t"] = quote_table_name(logged.shape.table)
 
-    # -- loading ----------------------------------------------------------------------------
+    # The following methods create the temporary tables and fill them with the rows to undo.
 
     def create(self) -> Iterator[str]:
         def table(alias: str, more: str = "", places: Iterable[int] = ()) -> str:
@@ -180,7 +180,8 @@ class UndoSqlBuilder:
         elif change.fate == LaterOutcome.MOVED:
             yield "m", f"{number},{SkipReason.MOVED}"
 
-    # -- comparing --------------------------------------------------------------------------
+    # The following methods compare the rows to undo with the real table, and decide which rows to
+    # skip.
 
     def compare(self, lock: str) -> Iterator[str]:
         """Yield SQL that marks a row to be skipped if the row has changed since the transactions to
@@ -412,7 +413,8 @@ class UndoSqlBuilder:
         )
         return f"SELECT COUNT(*), IFNULL(SUM({matches}), 0) FROM {rows}"
 
-    # -- for a dry run ----------------------------------------------------------------------
+    # The following methods let a dry run predict the undo's effects without changing the real
+    # table.
 
     def split_by_row_ranges(self, statement: str) -> Iterator[str]:
         """Split a statement into short statements, each for a range of rows.
@@ -433,8 +435,9 @@ class UndoSqlBuilder:
         return [self._qualified_column_sql(alias, self._logged.places[name]) for name in names]
 
     def balance(self, table: str, places: Sequence[int]) -> Iterator[str]:
-        """Yield SQL that fills `table` with the values that the undo adds (sign 1) and removes
-        (sign -1).
+        """Yield SQL that stores the undo's net effect on the columns `places` in the temporary
+        `table`: a row with sign 1 for each row that the undo adds, and with sign -1 for each row
+        that it removes. A dry run uses the sums to predict foreign key violations.
         """
         for alias, sign in ("w", 1), ("h", -1):
             yield (
@@ -479,7 +482,7 @@ class UndoSqlBuilder:
             f"AND {given} AND {condition}"
         )
 
-    # -- changing ---------------------------------------------------------------------------
+    # The following methods build the statements that change the real table.
 
     def delete_rows(self, kind: str) -> str:
         """Build a DELETE that removes from the real table the rows for which the undo has planned
@@ -519,7 +522,9 @@ class UndoSqlBuilder:
         time = f"IFNULL(UNIX_TIMESTAMP({self._qualified_column_sql('w', at)}), 0)"
         return f"SELECT p.n, {time} FROM {self._from_tables_sql('pw')} WHERE p.kind = '{INSERT}'"
 
-    # -- correcting what triggers did; `among` are numbers of rows, and all if there are none ---
+    # The following methods correct restored rows that triggers have altered or removed. Their
+    # argument `among` limits a statement to the rows with those numbers; if it is empty, all rows
+    # are included.
 
     def insert_missing_rows_sql(self, among: Sequence[int] = ()) -> str:
         return (
@@ -551,8 +556,8 @@ class UndoSqlBuilder:
         return f"DELETE t FROM {self._join_by_all_values_sql('w')}"
 
     def lacking(self) -> str:
-        """Build a query for the numbers of restored rows that the table lacks, for
-        `Session.pages`.
+        """Build a query for the numbers of the rows that the undo must restore and that are still
+        missing from the real table. The query can be read page by page with `Session.pages`.
         """
         rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w', 'LEFT JOIN')}"
         return f"SELECT p.n FROM {rows} WHERE {self._row_is_absent_sql('t')}"
@@ -580,7 +585,8 @@ class UndoSqlBuilder:
         """
         return f"SELECT COUNT(*) FROM {self._names['t']}"
 
-    # -- verifying: each query names a row that is wrong --------------------------------------
+    # The following queries verify the result of the undo. Each returns a row only if that row is
+    # wrong.
 
     def select_wrong_row_sql(self) -> str:
         if not self._key:
@@ -664,7 +670,7 @@ class UndoSqlBuilder:
         """Tell whether the undo restores any of these columns in an updated row."""
         return any(self._logged.places[name] in self._masked for name in names)
 
-    # -- parts ------------------------------------------------------------------------------
+    # The following helpers build SQL fragments for the statements above.
 
     def _insert_restored_rows_sql(self) -> str:
         return (
@@ -679,8 +685,9 @@ class UndoSqlBuilder:
         return {at for at in self._all if self._columns[at].updates_itself}
 
     def _from_tables_sql(self, aliases: str) -> str:
-        """Build a FROM list that joins these tables in a fixed order, as temporary tables lack
-        statistics.
+        """Build a FROM list that joins the undo's temporary tables by row number. Each letter of
+        `aliases` is one table. The join order is forced, because temporary tables have no
+        statistics for the optimizer.
         """
         first, rest = aliases[0], aliases[1:]
         joins = (f" {self._join_by_row_number_sql(a, first)}" for a in rest)
@@ -733,9 +740,10 @@ class UndoSqlBuilder:
         )
 
     def _equal_count_clauses(self, alias: str, lock: str) -> str:
-        """Build FROM and WHERE clauses that end in the number of real rows equal to a planned row.
+        """For a table without a key, build FROM and WHERE clauses that count, for each row to undo,
+        the identical rows in the real table.
 
-        The caller appends the comparison operator and its operand.
+        The text ends with that count, and the caller appends a comparison such as `> 0`.
         """
         return (
             f"FROM {self._from_tables_sql('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"

@@ -36,10 +36,12 @@ def check_swapped_table_copies(
     decoders: RowDecoderCache,
     others: GtidSet,
 ) -> Iterator[DataMigration]:
-    """Yield a DataMigration for each copy that has replaced the table since the mistake, if the
-    copy was made by hand or may have skipped a column.
+    """Find the online schema changes that have replaced a table to undo with a copy since the
+    selected transactions. Yield a DataMigration if the copy was made by hand or may have skipped a
+    column.
 
-    The undo cannot repeat such copying for the rows that it restores.
+    Such copying may have transformed the rows, and the undo cannot repeat that for the rows that it
+    restores.
     """
     table, timeline = logged.shape.table, decoders.timeline
     for copy in logged.course.copies:
@@ -64,8 +66,8 @@ def check_swapped_table_copies(
         history.read(list(values.chunks.values()), values)
         steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
         changed = [each for each in trace_column_changes(steps) if each.new]
-        # A tool fills an added column with its constant default, so only varying values are
-        # suspicious.
+        # An online schema change tool fills an added column with its constant default, which
+        # restored rows get too. So report an added column only if its copied values vary.
         if copy.is_by_tool:
             changed = [
                 each

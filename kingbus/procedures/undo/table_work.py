@@ -63,10 +63,13 @@ class TableUndo:
         whose triggers therefore fire. Statements that correct a trigger's changes count too.
         """
         self.has_replaced_rows = False
-        """Whether a key value has passed from one row to another. `load` sets this flag."""
+        """Whether the transactions to undo gave the key of one row to a different row, for example
+        by deleting a row and inserting another with the same ID. `load` sets this flag.
+        """
         self.written_children: list[ForeignKey] = []
-        """The foreign keys of the child tables that were written since the mistake. The list is
-        filled only if a key value has passed from one row of this table to another.
+        """The foreign keys that refer to this table from child tables which have been written since
+        the transactions to undo. The list is filled only if those transactions gave one row's key
+        to another row, since new children may then belong to the wrong row.
         """
         self.is_unscanned = False
         """Whether a dry run has given up comparing the rows of a table without a key, because the
@@ -122,17 +125,21 @@ class TableUndo:
         return [text for mark, text in _FOREIGN_KEY_REASONS.items() if mark in self._marked]
 
     def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
-        """Tell whether a deleted row may have been inserted and deleted again since the mistake.
+        """Return whether a row that the undo would restore may have been inserted and deleted again
+        by later transactions.
 
-        The direct undo of a plain DELETE would miss that case, because no duplicate key reveals it.
+        The fast path that simply re-inserts deleted rows would miss that case, because no duplicate
+        key error reveals it.
         """
         logged = self.logged
         return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
 
     def format_newly_inserted_keys(self) -> None:
-        """Format the keys of the rows inserted since the mistake, for the report.
+        """Format the keys of the first rows that later transactions inserted into this table, which
+        the undo's report lists.
 
-        Call this method after the later log has been read, and before any row is locked.
+        Call this method after the later transactions have been read from the binlog, and before any
+        row is locked.
         """
         queries = map(self.stage.label_row_values_sql, self.logged.new_rows.first)
         self._new_keys = [self._session.ask(query)[0][0] for query in queries]
@@ -179,10 +186,11 @@ class TableUndo:
             self._create_temporary_tables()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
-        """Compare the table's rows with the rows that the mistake left, and plan the undo.
+        """Compare the table's current rows with the values that the transactions to undo wrote,
+        decide which rows to restore or skip, and return the counts for the report.
 
-        Without `locks` nothing is rolled back between calls, so a later call continues from the
-        earlier result.
+        In a dry run (without `locks`) nothing is rolled back between calls, so a later call
+        continues from the earlier result.
         """
         session, stage, lock = self._session, self.stage, " FOR UPDATE" if locks else ""
 
@@ -382,8 +390,8 @@ class TableUndo:
         return int(found[0][0])
 
     def drop_rows_written_meanwhile(self) -> int:
-        """Remove from the plan the rows that were written during the dry run, and return their
-        number.
+        """During a dry run, stop considering the rows that other sessions have written since the
+        dry run compared them, and return the number of those rows.
         """
         for statement in self.stage.mark_written_meanwhile():
             self._session.run(*self.stage.split_by_row_ranges(statement))
@@ -427,8 +435,8 @@ class TableUndo:
             self._trigger_may_write_rows(DELETE) or self._trigger_may_write_rows(INSERT)
         )
         for way in (update, replace) if may_replace else (update,):
-            # A missing row may exist under another key that a trigger assigned, so do not insert it
-            # again.
+            # Stop if all restored rows are correct. Also stop if a restored row is missing: a
+            # trigger may have given it another key, and inserting it again would duplicate it.
             if not session.ask(stage.select_wrong_row_sql()) or session.ask(
                 f"{stage.lacking()} LIMIT 1"
             ):

@@ -48,11 +48,12 @@ def sort_tables_by_trigger_writes(shapes: Sequence[TableStructure]) -> list[Tabl
 def find_ledger_tables(
     shapes: Sequence[TableStructure], uses: Mapping[Table, TableChanges]
 ) -> set[Table]:
-    """Return the ledger tables, to which triggers add one row for a change and another for its
-    reversal.
+    """Return the tables to which triggers append one row for each change of another table, such as
+    a ledger or an audit log. The undo leaves such tables alone.
 
-    If the undo also deleted the mistake's ledger rows, the ledger would be reversed twice. The
-    result does not depend on which rows are undone, so a repeated undo keeps these rows too.
+    The undo's own changes make the triggers append the reversing rows, so deleting the original
+    rows too would reverse the ledger twice. The result does not depend on which rows are undone, so
+    a repeated undo also keeps these rows.
     """
 
     def is_journal(table: Table) -> bool:

@@ -87,8 +87,9 @@ def check_no_table_copy_undone(plan: Plan) -> None:
         copy = works[table]
         for shape in originals:
             other = works.get(shape.table)
-            # Count in both directions, because rows that the undo removes from both tables are
-            # harmless.
+            # Count the rows that the undo deletes from the suspected copy and that the original
+            # table has too. Subtract those that the undo also deletes from the original, because
+            # the two tables then stay consistent.
             count = _count_rows_in_both_tables(copy, shape, other)
             if count and (
                 other is None or count > _count_rows_in_both_tables(other, copy.shape, copy)
@@ -138,8 +139,8 @@ def _count_rows_in_both_tables(
             conditions.append(f"{theirs} = {value}")
         elif own[name] == (column.declared, column.charset) and not column.is_generated:
             if other and other.stage.moves([name]):
-                # Do not compare a column that the mistake updated, because the update may not have
-                # reached the copy yet.
+                # Ignore a column that the transactions to undo updated in the other table. If this
+                # table is a copy of that table, the update may not have reached the copy yet.
                 continue
             conditions.append(
                 values_identical_sql(work.logged.columns[places[name]], theirs, value)

@@ -90,7 +90,10 @@ class Evidence(Generic[_K]):
         """
 
     def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
-        """Record rows that were read from both servers after both had caught up."""
+        """Add one read of the undecided rows from both compared servers, taken after both had
+        caught up with the source, and decide any row that is now proven equal or different.
+        `is_quiet` means that the source committed nothing during the read.
+        """
         self._weight += sample_weight(is_quiet=is_quiet)
         self.add_unsynchronized_read(rows)
         for key, cells in list(self.undecided.items()):
@@ -107,7 +110,10 @@ class Evidence(Generic[_K]):
                 self._record_row_verdict(rows, key, wrong)
 
     def add_unsynchronized_read(self, rows: Sequence[Rows[_K]]) -> None:
-        """Record values that were read without waiting for either server to catch up."""
+        """Add one read of the undecided rows from both compared servers, taken without waiting for
+        replication. With row-based logging, such a read can prove a column equal, but it never
+        proves a difference.
+        """
         for key, cells in self.undecided.items():
             for at, cell in list(cells.items()):
                 cell.remember(_values_at_both_servers(rows, key, at))

@@ -17,7 +17,9 @@ from kingbus.servers.locks import is_applier_waiting_for_lock
 from kingbus.servers.server import Server
 
 REPLICA_STALL_SECONDS_MAX: Final = 60.0
-"""How long a replica that is behind may apply nothing, unless it works on a long transaction."""
+"""`kingbus instance verify` gives up if a lagging replica applies no transaction for this many
+seconds, unless the replica is working on a long transaction.
+"""
 CATCH_UP_SECONDS_MAX: Final = 3600.0
 REPLICA_DELAY_SECONDS_MAX: Final = 5
 ROW_LOCK_SECONDS_MAX: Final = 0.3
@@ -131,8 +133,9 @@ class ServerPair:
     def sample(
         self, read: Callable[[], _T], meanwhile: Callable[[], None] | None = None
     ) -> tuple[_T, bool]:
-        """Let both servers catch up, then return the result of `read` and whether the source stayed
-        idle.
+        """Wait until both compared servers have applied all of the source's transactions, and then
+        call `read`. Return its result, and whether the source has committed nothing since the wait
+        began.
         """
         position = self.catch_up(meanwhile)
         found = read()
@@ -214,7 +217,10 @@ class ServerPair:
             time.sleep(min(time.monotonic() - begun, ROW_LOCK_SECONDS_MAX))
 
     def has_unconfirmed_commit(self) -> bool:
-        """Return whether replicas may show a commit that a MariaDB source does not show yet."""
+        """Return whether a commit is waiting for semi-sync on a MariaDB source. Replicas may
+        already show that commit's rows while the source does not, which would look like a
+        difference.
+        """
         semi_sync = self.source.semi_sync() if self.source and self.is_mariadb else None
         return bool(semi_sync and semi_sync.waiting)
 

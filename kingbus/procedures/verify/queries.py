@@ -140,7 +140,9 @@ class ChecksumQueryBuilder:
         return f"SELECT {self._totals}, {unreadable} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
 
     def bucket_checksums_query(self, chunk: str) -> str:
-        """Build a query for the totals of each bucket of a chunk.
+        """Build a query that divides the rows matching the WHERE condition `chunk` into hash
+        buckets, and returns each bucket's row count and checksum, to narrow down where two servers
+        differ.
 
         A row's bucket is a hash of its key, or of all its values if the table has no key.
         """
@@ -156,7 +158,9 @@ class ChecksumQueryBuilder:
         return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
 
     def row_hashes_query(self, chunk: str, limit: int) -> str:
-        """Build a query for the key and the hash of each row in a chunk."""
+        """Build a query for the key and the hash of up to `limit` rows that match the WHERE
+        condition `chunk`, so that the rows that differ between two servers can be identified.
+        """
         return (
             f"SELECT {_select_key_values_sql(self.key)}, {self._hash} FROM {self._by_order}"  # noqa: S608
             f" WHERE {chunk} LIMIT {limit}"

@@ -182,7 +182,9 @@ class Verification:
         return own["suspect_number"]
 
     def _compare_all_tables(self, pair: ServerPair) -> None:
-        """Compare each table, and then those that have been created or replaced meanwhile."""
+        """Compare every selected table between the two servers. Then list the tables again, and
+        compare any table that was created or replaced during the comparison.
+        """
         verdicts, total = self._verdicts, 0
         compared: dict[Table, ListedTable] = {}
         for _ in range(_TABLE_LISTING_PASSES_MAX):

@@ -219,15 +219,21 @@ class TableComparison:
         return True
 
     def _settled(self, query: str) -> list[QueryResultRows]:
-        """Run a query on both servers, and repeat it if one matching result would not prove
-        equality.
+        """Run a checksum query on both compared servers after they have caught up, and return all
+        results.
+
+        If the source is being written to and does not log rows, the query runs a second time,
+        because a wrong value could match once by chance.
         """
         read = partial(self._pair.run, self._query_for_each_server(query))
         first, is_quiet = self._pair.sample(read)
         return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
 
     def _compare_rows(self, queries: ChecksumQueryBuilder, keys: Sequence[Key]) -> bool:
-        """Read rows again until each is known to be equal, or some are known to differ."""
+        """Read the rows with these `keys` repeatedly on both servers, to tell real differences from
+        replication lag. Return True if all rows are equal. Otherwise add the first differing rows
+        to the table's result.
+        """
         evidence = Evidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
 
         def keyed(results: list[QueryResultRows]) -> list[_RowValuesByKey]:
@@ -254,12 +260,12 @@ class TableComparison:
         return not evidence.different
 
     def _compare_without_key(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
-        """Compare the buckets of a chunk in a table without a key, and return whether they are
-        equal.
+        """Return whether the rows matching `chunk` are equal on both servers, in a table without a
+        key. The rows are compared as checksums of hash buckets.
 
-        An update moves such a row to another bucket. If the source logs rows, the update of a wrong
-        row stops the replica. If the source logs statements, a wrong row could escape that way, so
-        the buckets count only if rows were added and none was changed.
+        An update moves a row to another bucket. With row-based logging, an update of a wrong row
+        stops the replica, so the row cannot go unnoticed. With statement-based logging it could, so
+        equal buckets count only if rows were merely added during the comparison.
         """
         latest: _RowValuesByKey = {}
         has_lost_rows = False
@@ -301,8 +307,11 @@ class TableComparison:
         *,
         glimpses: bool,
     ) -> None:
-        """Take samples until all rows are equal or one differs, and lock rows only as a last
-        resort.
+        """Call `read` repeatedly and add the rows to `evidence`, until all rows are proven equal on
+        both servers or one is proven different. From the fourth read on, also call `prove`, which
+        locks rows at the source.
+
+        Raises _UndecidedError if no row is decided for a long time.
         """
 
         def glimpse() -> None:
@@ -382,5 +391,7 @@ def _split_into_batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
 
 
 def _sleep_random_moment() -> None:
-    """Wait for a random moment, so that samples do not fall in step with an application."""
+    """Sleep for a random 5 to 50 ms between repeated reads of a row, so that the reads do not
+    always coincide with an application's periodic writes.
+    """
     time.sleep(random.uniform(0.005, 0.05))  # noqa: S311

@@ -1,7 +1,8 @@
-"""Describes where the packets of a span lie, both in the log and in the joined batch.
+"""Records where the MySQL packets of a span (a group of small Raft log entries that is read at
+once) lie, both on disk and in the merged batch of events.
 
-With such a layout, the batch is built from the packets alone, and no entry has to be parsed. This
-module does no I/O.
+With this layout a reader fetches only the packets, and need not parse each entry. This module does
+no I/O.
 """
 
 from collections.abc import Sequence
@@ -85,7 +86,7 @@ class Layout:
 
     @property
     def lengths(self) -> Numbers:
-        """The total size of each entry's packets."""
+        """The total size in bytes of the MySQL packets in each of the merged Raft log entries."""
         return self._column(_LENGTH)
 
     @property
@@ -141,8 +142,9 @@ class Layout:
 
 
 def _merge_batch_metadata(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
-    """Merge the metadata of consecutive batches, as far as readers use it. `lengths` are their
-    packets' sizes.
+    """Merge the metadata of consecutive batches of binlog events into the metadata of one batch,
+    filling in only the fields that readers use. `lengths` has the size in bytes of each batch's
+    packets.
     """
     first, last = metas[0], metas[-1]
     packets = [meta.visible_packets for meta in metas]

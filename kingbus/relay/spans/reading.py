@@ -1,7 +1,9 @@
-"""Reads the rows and batches of spans from the database and the log. All functions here block.
+"""Reads spans, which are groups of small Raft log entries that a reader takes as one batch. All
+functions here block.
 
-A span's note is never trusted: if the packets do not match its checksum, the entries are read and
-verified one by one. That copes with a rewritten segment, and reports real damage.
+The database stores where a span's packets lie on disk, but that record is never trusted: if the
+packets do not match its checksum, the entries are read and verified one by one. That copes with a
+rewritten segment file, and reports real damage.
 """
 
 from collections.abc import Sequence
@@ -23,8 +25,9 @@ from kingbus.relay.spans.runs import SPAN_BYTES, IndexedRow
 
 SPAN_SUMMARIES_PER_READ: Final = 128
 READ_THROUGH_GAP_ENTRIES: Final = 8
-"""A read continues across up to this many entries of other channels, which costs less than a second
-read.
+"""When a replication channel's Raft log entries are interleaved with entries of other channels, one
+disk read passes over up to this many unwanted entries, because that costs less than starting a
+second read.
 """
 
 
@@ -144,7 +147,8 @@ class SpanReader:
         return found
 
     def join(self, indexes: Sequence[int]) -> tuple[Layout, bytes]:
-        """Read and verify a run of entries, and return its layout and packets.
+        """Read the Raft log entries with these indexes and verify their checksums. Return where
+        each entry's MySQL packets lie on disk, and all the packets concatenated.
 
         Raises CompactedError or StorageErrors.
         """

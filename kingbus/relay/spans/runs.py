@@ -1,9 +1,10 @@
-"""Decides which batch rows can be joined into a span, and builds the joined row. This module does
-no I/O.
+"""Decides which small Raft log entries can be merged into a span (a group that readers take as one
+batch of events), and builds the span's metadata. This module does no I/O.
 
-Only small entries of whole transactions are joined, so a span looks like the batch that a receiver
-makes when it catches up. Anything unusual keeps its own row: the start of a file, a gap, a
-transaction in several entries, an abandoned transaction, and events between transactions.
+Only entries with whole transactions are merged, so a span looks like the large batch that the relay
+stores when it catches up with its source. Anything unusual stays separate: the start of a binlog
+file, a gap, a transaction in several entries, an abandoned transaction, and events between
+transactions.
 """
 
 from collections.abc import Iterator, Sequence

@@ -19,7 +19,9 @@ class MariadbEventAdapter:
             self._capability, annotate=request.wants_annotations
         )
         self._leaves_out = False
-        """Whether the event that continues in the next batch is left out."""
+        """Whether the last batch of packets ended inside a large event that is being omitted, so
+        that the rest of that event must be omitted from the next batch too.
+        """
 
     @property
     def is_needed(self) -> bool:

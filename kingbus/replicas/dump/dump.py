@@ -66,12 +66,14 @@ from kingbus.replicas.dump.transaction_bounds import (
 from kingbus.state.changes import VisibleEnd
 
 ROWS: Final = 256
-"""The number of rows of the log's index that a dump reads at once. Skipping all of them takes a few
-milliseconds. The minimum is 2, because the first row may have been sent already.
+"""For how many batches of events a binlog dump fetches the metadata at once. Even if the replica
+needs none of these batches, skipping them blocks the event loop for only a few milliseconds. The
+value must be at least 2, because each fetch repeats the batch that was sent last.
 """
 UNTHROTTLED_BYTES: Final = 4 << 20
-"""The bytes that a dump may read before it is slowed down in favour of commits, so that a replica
-that merely reconnects never waits.
+"""How many bytes a binlog dump may read at full speed before its reads are throttled to keep
+semi-sync commits fast. A replica that has only reconnected needs fewer bytes, so it is never
+throttled.
 """
 GATHER_BYTES: Final = 64 << 10
 """A dump collects small groups of events up to this many bytes, and sends them to the replica
@@ -120,7 +122,9 @@ async def run_dump(
 
 
 def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -> ReadableBinlog:
-    """Return a view of the log that stops at `end`. Raises DumpRefusedError if `end` is purged."""
+    """Return a view of the binlog that stops at `end`, the target of a point-in-time recovery.
+    Raises DumpRefusedError if the binlog file of `end` has been purged.
+    """
 
     def mark_end_reached() -> None:
         progress.is_outside_log = True
@@ -134,7 +138,9 @@ def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -
 
 @contextmanager
 def _translate_log_errors(relay: ReadableBinlog, session: DumpSession) -> Iterator[None]:
-    """Read the log in this context, and translate the log's exceptions into MySQL errors."""
+    """Register a binlog dump as a reader of the log while the context is active, and convert
+    storage exceptions (such as a purged file) into the MySQL errors that the replica is sent.
+    """
     try:
         with relay.reading():
             yield
@@ -247,8 +253,9 @@ class _Dump:
         if self._filtered is not None and (
             start := await find_transaction_start(self._relay, begin.file, row, begin.position)
         ):
-            # Start at the transaction's beginning: the filter needs all of it to judge the
-            # remainder.
+            # The requested position is inside a transaction. Read from the transaction's beginning,
+            # because the table filter needs the earlier events to decide which of the later events
+            # to send.
             self._index, self._packet, self.session.position = start
             return
         self._index, self._packet = row.index, row.row.packets
@@ -292,8 +299,6 @@ class _Dump:
             raise failure
         return found
 
-    # -- the stream -------------------------------------------------------------------------
-
     async def follow(self) -> None:
         """Send the log to the replica in order, and wait for new transactions at the end of the
         log.
@@ -333,7 +338,8 @@ class _Dump:
                 await self._out.send([last])
                 return
             await self._out.send(self.session.at_end(visible))
-            # Take the position from the session, because the file may end in a gap.
+            # Report the session's position instead of the last event's, because the session may
+            # have moved on over a part of the file that the relay never received.
             self._progress.position = self.session.position
             self._progress.state, self._progress.unsent_time = STATE_ALL_SENT, 0
             if self._request.non_blocking:
@@ -342,7 +348,9 @@ class _Dump:
             self._progress.state = STATE_SENDING
 
     def _check_not_purged(self) -> None:
-        """Raise if something that the dump has yet to send is purged."""
+        """Raise DumpRefusedError if binlog events that the replica has not received yet have been
+        purged.
+        """
         if not self.session.is_unpurged_in(self._relay.state):
             raise self.session.purged()
 
@@ -353,8 +361,8 @@ class _Dump:
         return (row.row.file, row.index) > self._newest
 
     async def _send_row(self, row: Row) -> bool:
-        """Send the packets of an index row that the replica needs. Return False if none were
-        left.
+        """Send the replica the events that it needs from the batch that `row` describes, skipping
+        transactions that it already has. Return False if the whole batch had been handled before.
         """
         first = self._packet if row.index == self._index else 0
         if first >= row.row.packets:
@@ -396,7 +404,10 @@ class _Dump:
     async def _build_unfilterable_error(
         self, error: UnfilterableError, row: Row, batch: ServedBatch
     ) -> DumpRefusedError:
-        """Build the error that names the transaction that the table filter cannot handle."""
+        """Build the error that stops a replica whose user may see only some tables (`--tables`) at
+        a transaction that cannot be filtered. The error names the transaction, and says how to get
+        past it.
+        """
         assert self._filtered is not None
         await self._out.flush()
         packet = self._filtered.stream.packet
@@ -459,8 +470,9 @@ class _Dump:
     async def _send_batch_pieces(
         self, pieces: Sequence[Piece], batch: ServedBatch, row: Row
     ) -> None:
-        """Send the selected stored packets and generated events for one batch of the log, and
-        update the dump's progress. `row` is the index row at which the batch ends.
+        """Send `pieces`, the stored packets and generated events that were chosen for the replica
+        from one batch of binlog events. Also update the last GTID and the lag that the status shows
+        for this replica.
         """
         # Estimate the lag from the batch's first event, unless that event is misleadingly old: it
         # may have been sent before an idle period, or be the first event of a file.
@@ -505,12 +517,11 @@ class _Dump:
             self._read = (row.first, row.index), await self._relay.read_batch(row)
         return self._read[1]
 
-    # -- waiting ----------------------------------------------------------------------------
-
     @property
     def heartbeat_interval(self) -> float:
-        """The seconds between heartbeats; shorter while an acknowledgement has yet to be
-        requested.
+        """The seconds between heartbeats to the replica. The interval is shortened while a
+        semi-sync replica has not been asked to acknowledge the last transaction, because the next
+        heartbeat carries that request.
         """
         period = max(self._request.heartbeat_period_s or math.inf, HEARTBEAT_SECONDS_MIN)
         return min(period, ACK_REQUEST_SECONDS) if self._out.owes_request else period
@@ -534,8 +545,11 @@ class _Dump:
         await self._out.flush()
 
     async def _wait_for_new_events(self, visible: VisibleEnd) -> None:
-        """Wait until the log grows beyond `visible`, or until the shared sender hands the dump
-        back.
+        """Wait at the end of the binlog (`visible`) for new transactions, sending heartbeats
+        meanwhile.
+
+        If possible, let `SharedSender`, which serves all caught-up replicas together, send the new
+        transactions, and return only when this dump must continue by itself.
         """
         if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
@@ -550,8 +564,6 @@ class _Dump:
                 return
             await self._send_heartbeat()
 
-    # -- served by the shared sender ----------------------------------------------------------
-
     def _can_use_shared_sender(self, visible: VisibleEnd) -> bool:
         """Return whether this dump has sent everything up to `visible` and can be handed to the
         shared sender, which serves all caught-up replicas together. `visible` may be stale.
@@ -562,14 +574,15 @@ class _Dump:
         return has_all and self.session.can_use_shared_packets(visible)
 
     def beat(self) -> bool:
-        """Send a heartbeat without waiting, for the shared sender. See
-        `shared_sender.WaitingDump`.
+        """Send a heartbeat to the replica without blocking. Return False if the socket is full, so
+        that the dump must continue in its own task. Implements `shared_sender.WaitingDump`.
         """
         return self._out.send_heartbeat_nowait(self.session.heartbeat())
 
     def take(self, packets: NextPackets) -> bool:
-        """Send new packets without waiting, for the shared sender. See
-        `shared_sender.WaitingDump`.
+        """Send newly committed packets to a caught-up replica without blocking. Return False if the
+        socket is full or the packets need individual handling, so that the dump must continue in
+        its own task. Implements `shared_sender.WaitingDump`.
         """
         end, progress, out = packets.end, self._progress, self._out
         taken = self.session.take(packets)

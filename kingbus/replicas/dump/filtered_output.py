@@ -36,8 +36,9 @@ multiples of this size. Debezium resumes by counting events, heartbeats included
 send the same heartbeats.
 """
 _TRIGGER_SEARCH_HOLD_SECONDS: Final = 2.0
-"""How long the start of a transaction is held back while the earlier log is searched for triggers.
-The result of the search may be that the transaction is refused.
+"""For how many seconds the table filter holds back the first events of a transaction while it
+searches older binlog files for triggers. The search may lead to refusing the transaction, and then
+none of it should have been sent.
 """
 
 
@@ -102,8 +103,9 @@ class FilteredOutput(DumpOutput):
 
     def note_file(self) -> None:
         """Switch to the binlog file that the session has just begun, for all following packets."""
-        # Copy the session's state, because the session runs ahead: it has the next file's name
-        # before this file's last batch is sent.
+        # Copy the file name and event format from the session instead of sharing them, because the
+        # session switches to the next file's name before this file's last events have been filtered
+        # and sent.
         self._names, self._file = copy(self._session.made), self._session.file
         out, request = self.stream.out, self._request
         file = self._relay.state.file(self._session.file)
@@ -117,9 +119,11 @@ class FilteredOutput(DumpOutput):
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
-        """Filter packets `first` to `last` - 1, and send the events that the user may see.
+        """Apply the user's table filter to the batch's packets `first` to `last` - 1, and send the
+        replica the events that remain.
 
-        Raises the errors of `FilteredStream.take`.
+        Raises UnfilterableError for a transaction that cannot be filtered, and the other errors of
+        `FilteredStream.take`.
         """
         mark = None
         if self._request.heartbeat_period_s and not self._request.is_server:
@@ -240,9 +244,9 @@ class FilteredOutput(DumpOutput):
 
 
 def _find_heartbeat_packet(batch: ServedBatch, first: int, last: int) -> int | None:
-    """Return the first packet of the event that crosses a multiple of MARK_BYTES in the file, or
-    None. CDC clients get a heartbeat before such an event, so that their heartbeats are at the same
-    positions in every dump.
+    """Return the first packet of the event that crosses a multiple of HEARTBEAT_SPACING_BYTES in
+    the binlog file, or None. CDC clients get a heartbeat before such an event, so that their
+    heartbeats are at the same positions in every dump.
     """
     packets = (first + np.flatnonzero(batch.begins_event[first:last])).data
     if not len(packets):

@@ -23,11 +23,12 @@ _QUOTED_GTID_SET_CHARS_MAX: Final = 250
 def error_for_gap_before_file(
     file: FileRow, had: SkippedGtids | None, *, may_be_stale: bool = False
 ) -> DumpRefusedError | None:
-    """Return the error for a replica that lacks the transactions of a gap before `file`, or None.
+    """Return the error that stops a replica before `file`, if the relay never received some
+    transactions before that file and the replica lacks them too. Otherwise return None.
 
     `had` is the replica's GTIDs, or None if it attached by position. With `may_be_stale` the error
-    makes the replica reconnect and report its GTIDs again, because an operator can add the gap's
-    set to a running replica, just as to the source.
+    only makes the replica reconnect and report its GTIDs again, because an operator may have added
+    the missing GTIDs to the running replica.
     """
     missing = missing_before(file)
     if not missing or (had is not None and had.contains(missing)):
@@ -43,7 +44,9 @@ def error_for_gap_before_file(
 def error_for_start_at_gap(
     request: DumpRequest, had: ReplicaGtids | None, file: FileRow, state: ServedState
 ) -> DumpRefusedError | None:
-    """Return the gap error for a dump that would start in `file` directly before a gap, or None."""
+    """Return an error if the replica has read all of `file`, and the next transactions that it
+    needs are ones that the relay never received (a gap). Otherwise return None.
+    """
     following = state.file(file.ordinal + 1)
     if following is None or not following.missing_before or request.until is not None:
         return None
@@ -56,13 +59,14 @@ def error_for_start_at_gap(
 
 
 def error_for_file_in_gap(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
-    """Return the gap error if the requested file is missing because it lies in a gap, or None.
+    """Return an error if the replica asks for a binlog file that the relay never received (a gap in
+    the log). Otherwise return None.
 
     A replica asks for such a file because the ROTATE event right before the gap names it.
     """
     for file, following in pairwise(state.files):
-        # Skip a gap that ends before the next file name, because this node may yet receive that
-        # file.
+        # Report no gap if the next stored file's name sorts before the name that would follow
+        # `file`, because this node may still receive a file of that name.
         if not following.missing_before or following.name < _next_file_name(file.name):
             continue
         served = state.get_next_served_file_name(file, _next_file_name(file.name))

@@ -35,16 +35,19 @@ class ArrivalForecast(Enum):
     source has more than the relay.
     """
     PENDING = auto()
-    """The answer is not known yet, but the receiver is running and will soon provide it."""
+    """It is not known yet whether the source has the replica's extra transactions, but the relay is
+    replicating from the source and will soon find out.
+    """
     UNKNOWN = auto()
     NEVER = auto()
 
 
 def _has_unreceived_gtids(coming: GtidSet, executed: GtidSet) -> bool:
-    """Return whether the relay has yet to receive some GTIDs of `coming`.
+    """Return whether `coming`, a GTID set reported by the source, has transactions that the relay's
+    set `executed` lacks.
 
-    For MariaDB only the ends of the domains are compared, because the source's set also has
-    sequence numbers that other servers took, which never arrive.
+    For MariaDB only the last GTID of each domain is compared. The servers of a domain share one
+    sequence, so the reported ranges include GTIDs that never existed and would never arrive.
     """
     ends = Position.of(coming)
     return not (Position.of(executed).covers(ends) if ends.last else executed.contains(coming))
@@ -70,8 +73,9 @@ class AheadReplicaTracker:
         self._was_coming = False
 
     def record_source_clock(self, report: SourceReport) -> None:
-        """Convert the replica's arrival time to the source's clock, using the first report with a
-        clock.
+        """Compute when the replica connected by the source's clock, so that this time can be
+        compared with event timestamps. Only the first `report` that includes the source's time is
+        used.
         """
         if self.arrived_at_source is None and report.clock is not None:
             self.arrived_at_source = report.clock - (report.asked_at - self.arrived)
@@ -106,8 +110,9 @@ class AheadReplicaTracker:
             )
         if report.coming is not None and _has_unreceived_gtids(report.coming, state.executed):
             return ArrivalForecast.COMING
-        # Without GTID sets to compare, wait until the receiver is past the replica's time of
-        # arrival.
+        # No GTID sets can be compared, so judge by time: once the relay has received everything
+        # that the source wrote before the replica connected, the replica's extra transactions will
+        # never arrive.
         if self.is_later(state.files[-1].last_time):
             return ArrivalForecast.NEVER
         quiet = report.quiet_seconds

@@ -80,13 +80,17 @@ class ArtificialEvents:
         return self._build_rotate(position)
 
     def announced(self, file: FileRow, served_name: str) -> str:
-        """Return this client's name for the file that the ROTATE at the end of `file` announces."""
+        """Return the name of the binlog file after `file` as this client must see it in the ROTATE
+        event. That is `served_name`, except for CDC connectors, which see renumbered file names.
+        """
         if self._rising_names is None:
             return served_name
         return self._rising_names().after(file, served_name)
 
     def describe(self, start: FileStart, format_description: BytesLike) -> None:
-        """Use this file's FORMAT_DESCRIPTION from now on."""
+        """Switch to a new binlog file's FORMAT_DESCRIPTION event, which determines whether later
+        artificial events have checksums and which heartbeat version they use.
+        """
         self._description = bytes(format_description)
         self.crc = bool(start.checksum_algorithm)
         self._event_types = start.event_types

@@ -46,9 +46,9 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
     target = Position({**_deleted_domains(state), **position.last})
-    # Transactions that an operator declared lost count only when deciding whether a needed file is
-    # purged. Subtracting them may hide the order of the other transactions, and a dump that starts
-    # a file too early loses nothing.
+    # Choose the start file without regard to transactions that an operator declared lost. Removing
+    # their GTIDs could hide the order of the other transactions, whereas starting one file too
+    # early is harmless. Lost transactions matter only in the check for purged files below.
     is_late = partial(needs_events_before_file, target, state=state, given_up=GtidSet())
     count = bisect_left(files, True, key=is_late)
     if not count and needs_events_before_file(target, files[0], state, state.given_up):
@@ -61,16 +61,20 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
         if _may_predate_log(key, sequence, file, state):
             raise refused(errors.mariadb_gtid_purged_error())
         if executed.overlaps_run(key, "", sequence, SEQUENCE_MAX):
-            # The log has later numbers of this server, but not this one.
+            # The log lacks the replica's GTID, but has higher sequence numbers from the same
+            # server. Like MariaDB, refuse the replica only in `gtid_strict_mode`.
             if request.strict:
                 raise refused(errors.mariadb_gtid_missing_error(gtid))
             continue
         if request.ignores_duplicates and ends[domain][1] < sequence:
-            # The replica got this GTID from another source, and this log will receive the GTID too.
+            # With `gtid_ignore_duplicates`, a replica may be ahead because it got this GTID from
+            # another source. Accept the replica, since the relay will receive the GTID too.
             continue
         if _is_past_until(request.until, domain, executed):
             continue
-        # Even a sequence number below the log's last number may still arrive.
+        # Choose the error, but let the caller wait before refusing the replica: the missing GTID
+        # may still arrive, even if its sequence number is below the domain's last number in the
+        # log.
         is_below = sequence <= ends[domain][1]
         error = (
             errors.mariadb_diverged_error(gtid)
@@ -97,8 +101,8 @@ def needs_events_before_file(
         rest = domains_past_position(
             position, before.subtract(given_up), without(last, before, given_up)
         )
-        # A GTID that an operator declared lost is missing from the remaining set, so a replica at
-        # that GTID would wrongly seem to be past the set.
+        # Handle the domains in which the replica's own GTID was declared lost by an operator. That
+        # GTID was subtracted for `rest`, so `rest` says nothing reliable about these domains.
         lost = {
             domain
             for domain, (server, sequence) in position.last.items()
@@ -109,10 +113,11 @@ def needs_events_before_file(
 
 
 def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
-    """Return whether a GTID that the log lacks may predate the log, or lie in an accepted gap.
+    """Return whether a MariaDB GTID that is not in the relay's log may be older than the log, or
+    among the transactions that the relay never received.
 
-    For those points the relay knows only the GTID position, not the sequence numbers of the
-    domain's other servers.
+    This is only an estimate, because at the start of the log and after a gap the relay knows just
+    the last GTID of each domain, not the last GTID of every server.
     """
     listed = decode_cached_gtid_set(file.start.previous_gtids)
     purged = Position.of(state.purged).end_of(key)
@@ -146,8 +151,9 @@ def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
 
 
 def _is_past_until(until: Position | None, domain: int, executed: GtidSet) -> bool:
-    """Return whether the replica needs nothing of this domain, because it is already past
-    `until`.
+    """Return whether a MariaDB replica started with START SLAVE UNTIL needs no transactions of this
+    domain. That is so if its stop position `until` omits the domain, or names a GTID that the log
+    already has.
     """
     if until is None:
         return False

@@ -27,13 +27,14 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
 SHARED_BYTES_MAX: Final = 512 << 10
-"""The most bytes that are prepared for shared sending; beyond this size each dump sends for itself.
-The limit covers the backlog after a pause of a busy node, and a stalled replica holds no more
-memory than it would on its own.
+"""The maximum size of new packets that are prepared once for all caught-up replicas. If more has
+arrived, each replica's own task reads and sends the packets. The limit is large enough for the
+backlog after a short pause of a busy node, and small enough that a stalled replica holds no extra
+memory.
 """
 RENUMBERED_CACHE_BYTES_MAX: Final = 4 << 20
-"""The size limit for the cached renumbered copies of one set of packets. There can be up to 256
-copies, one for each starting sequence number.
+"""The maximum total size of the cached copies of one group of packets. Replicas expect different
+MySQL packet sequence numbers, so up to 256 copies may be needed, one for each starting number.
 """
 PYTHON_LOOP_PACKETS_MAX: Final = 32
 """Up to this many packets are handled in a Python loop, which costs less than calling numpy."""
@@ -43,7 +44,8 @@ _pack_semi_sync_header: Final = Struct("<IxBx").pack
 
 
 class SharedPackets:
-    """Packets that many dumps send, with a cache of the forms in which the dumps need them.
+    """Binlog packets that are sent to many replicas. The object caches the variants that replicas
+    need: with other sequence numbers, with semi-sync headers, or without some MariaDB events.
 
     There are `count` packets of one event each. They begin at `offsets` and take `size` bytes in
     all.
@@ -132,10 +134,11 @@ class SharedPackets:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class NextPackets:
-    """The new packets of the log up to the visible end `end`, ready to be sent to waiting dumps.
+    """Newly committed binlog packets, prepared once for all replicas that have received everything
+    before them.
 
-    `runs` are the GTID ranges of all index rows that the packets come from. `begins_transaction` is
-    true if the first packet starts a transaction.
+    `end` is the binlog position after the packets. `runs` are the GTID ranges of the batches that
+    the packets come from. `begins_transaction` is true if the first packet starts a transaction.
     """
 
     end: VisibleEnd
@@ -173,11 +176,12 @@ def next_packets(
     rows: Iterable[Row],
     batch_of: Callable[[int], ServedBatch | None],
 ) -> NextPackets | None:
-    """Prepare the packets between two visible ends, if dumps can send them exactly as stored.
+    """Prepare the binlog packets between the log positions `place` and `end`, so that they can be
+    sent unchanged to all replicas that are at `place`.
 
-    `rows` are the index rows from `place` on. Return None if each dump has to inspect the packets
-    itself: after a gap, in another file, or with a ROTATE, which may need another file name. Also
-    return None if the packets are too large or no longer in memory.
+    `rows` describe the batches of events from `place` on. Return None if each replica's dump has to
+    inspect the packets itself: after a gap, in another file, or with a ROTATE, which may need
+    another file name. Also return None if the packets are too large or no longer in memory.
     """
     parts: list[tuple[Row, ServedBatch, int]] = []
     position, size = place.position, 0

@@ -41,10 +41,10 @@ period. No commit waits for the acknowledgement, and reading it costs more than 
 
 
 class DumpSink(Protocol):
-    """The destination of a dump's packets, which are numbered from 1.
+    """The destination of a binlog dump's packets, which are numbered from 1.
 
-    Each call to `send` has complete packets. Only a packet larger than SLICE_BYTES takes two calls,
-    for header and payload, and no cancellation comes between them.
+    Each call to `send` has complete packets. Only a packet larger than SEND_SLICE_BYTES takes two
+    calls, for header and payload, and no cancellation comes between them.
     """
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None: ...
@@ -94,9 +94,11 @@ class DumpOutput:
         self.unasked_bytes = 0
         """Bytes of stored packets since the last requested acknowledgement."""
         self.owes_request = False
-        """Whether `send_at_once` has left the request for an acknowledgement to a heartbeat."""
-        # This numbers the period of ACK_REQUEST_SECONDS in which an acknowledgement was last
-        # requested.
+        """Whether transactions were sent to a semi-sync replica without asking for an
+        acknowledgement, so that the next heartbeat must ask for one.
+        """
+        # This is the time of the last request for a semi-sync acknowledgement, in whole multiples
+        # of ACK_REQUEST_SECONDS. It limits the requests to one per such period.
         self._asked_in = -1.0
         self._sink = sink
         self._file_sink: FileSink | None = None
@@ -262,10 +264,11 @@ class DumpOutput:
     async def send_from_file(
         self, packets: PacketFile, count: int, in_thread: ThreadRunner
     ) -> bool:
-        """Send `count` packets directly from a file. Their stored sequence numbers must be correct.
+        """Send `count` packets to the replica straight from a Raft log segment file. The packets'
+        stored sequence numbers must be the ones that the replica expects.
 
-        Return False, with nothing sent, if the sink cannot send from the file or the record is
-        damaged.
+        Return False, with nothing sent, if the connection cannot send from this file or the Raft
+        log entry is damaged.
         """
         assert self._file_sink is not None
         await self.flush()
@@ -282,8 +285,8 @@ class DumpOutput:
                 self._file_sink = None
                 return False
             if isinstance(error, CorruptRecordError):
-                # Fall back to reading the log entry, which reports the damage and waits for its
-                # repair.
+                # The Raft log entry is damaged. Let the caller read the entry the normal way, which
+                # reports the damage and waits until the entry is repaired.
                 return False
             raise
         self._sent(packets.length)
@@ -299,10 +302,11 @@ class DumpOutput:
         return self._direct_sink is not None
 
     def send_at_once(self, packets: SharedPackets, *, may_ask_later: bool) -> bool:
-        """Send packets without waiting. Return False if bytes remain; then call `finish` next.
+        """Send packets to the replica without blocking. Return False if the socket could not take
+        all bytes; the caller must then call `finish` next.
 
-        With `may_ask_later`, the request for an acknowledgement may be postponed, which sets
-        `owes_request`. The caller must then send a heartbeat if no more packets follow.
+        With `may_ask_later`, the request for a semi-sync acknowledgement may be postponed, which
+        sets `owes_request`. The caller must then send a heartbeat if no more packets follow.
         """
         if not packets.count:
             return True

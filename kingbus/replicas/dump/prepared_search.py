@@ -38,8 +38,8 @@ class XaPrepareSearch:
         self._pause = pause
 
     async def was_emptied(self, ordinal: int, position: int) -> bool:
-        """Return whether the filter emptied the XID's last XA PREPARE before this file and
-        position.
+        """Return whether the user's table filter removed all changes from the XA transaction that
+        was last prepared under this XID before the given binlog file and position.
 
         Return False if the log no longer has that XA PREPARE.
         """
@@ -73,9 +73,11 @@ class XaPrepareSearch:
         return stream
 
     async def _search_range(self, walk: FileWalk, before: int) -> bool | None:
-        """Filter the transactions of the index rows that begin before the position `before`.
+        """Run the table filter over the batches of events from `walk` that begin before the binlog
+        position `before`.
 
-        Return whether the XID's transaction was emptied, or None if it is not among them.
+        Return whether the filter removed all changes from the XA transaction that is searched for,
+        or None if that transaction is not in these batches.
         """
         stream, is_open = self._stream(walk.file), False
         while (row := await walk.next_row()) is not None:
@@ -91,9 +93,11 @@ class XaPrepareSearch:
     async def _read(
         self, stream: FilteredStream, batch: ServedBatch, first: int, last: int
     ) -> bool:
-        """Pass packets through the filter, and return False if the last transaction was refused.
+        """Run the table filter over the batch's packets `first` to `last` - 1, and return False if
+        the last transaction could not be filtered.
 
-        Refused transactions are passed over, because the replica must have skipped them too.
+        A transaction that cannot be filtered is ignored here. It stopped the replica earlier, so
+        the replica must have skipped it to get to its current position.
         """
         while first < last:
             advance = partial(next, stream.take(batch.packets, batch.offsets, first, last), None)

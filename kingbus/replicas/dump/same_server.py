@@ -68,17 +68,20 @@ async def _writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
 
 
 def would_skip_as_own_events(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
-    """Return whether the replica would skip transactions of this index row although it lacks them.
+    """Return whether the replica would silently skip transactions in this batch of events that it
+    does not have. A replica skips events that carry its own server id.
 
-    Call this only for files written by a server with the replica's server id. `is_new` says that
-    the row was added after the dump began, so the replica has just written any transactions under
-    its own uuid itself.
+    Call this only for binlog files written by a server with the replica's server id. `is_new` says
+    that the batch arrived after the dump began; transactions under the replica's own uuid are then
+    ones that the replica has just written itself.
     """
     if row.first_transaction >= row.packets:
         return False
     gtids, had = decode_cached_gtid_set(row.gtids), request.gtid_set
     if any(map(is_mariadb_key, gtids.uuids())):
-        # MariaDB has no uuids, and a former source may ask for all that it wrote itself.
+        # MariaDB's GTIDs have no server uuid to tell two servers with one id apart. So refuse only
+        # for newly arrived transactions, since older ones may be the replica's own, from its time
+        # as the source.
         return is_new and (had is None or not had.contains(gtids))
     if isinstance(had, GtidSet):
         gtids = gtids.subtract(had)

@@ -57,8 +57,10 @@ from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFil
 from kingbus.state.changes import VisibleEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
-"""Aligning the stored sequence numbers takes up to 255 heartbeats, about 20 kB and a millisecond.
-That is done only if this many bytes of the file follow, and at most once per this many bytes.
+"""Stored packets can be sent unchanged only if their MySQL sequence numbers are the ones that the
+replica expects. Inserting up to 255 heartbeats achieves that, but costs about 20 kB and a
+millisecond. So heartbeats are inserted only if this many bytes of the binlog file follow, and at
+most once per this many bytes.
 """
 
 
@@ -102,7 +104,8 @@ class DumpSession:
         # numbers.
         self._phased = 0, 0
         self._inspected: Row | None = None
-        # This caches the result of `_has_skipped_gtids` for the row in `_inspected`.
+        # This caches whether the batch of events in `_inspected` has transactions that the replica
+        # must not be sent.
         self._met = False
 
     @property
@@ -131,18 +134,17 @@ class DumpSession:
     def hold(
         self, name: str, position: int, file: FileRow, format_description: BytesLike
     ) -> list[GeneratedEvent]:
-        """Build the ROTATE and FORMAT_DESCRIPTION that let a waiting client accept heartbeats.
+        """Build the ROTATE and FORMAT_DESCRIPTION events for a replica whose dump cannot start yet.
+        A replica accepts heartbeats only after these two events.
 
-        The events put the client at `name` and `position`, with the event format of `file`. `open`
-        may be called afterwards.
+        The events put the replica at the binlog file `name` and `position`, with the event format
+        of `file`. `open` may be called afterwards.
         """
         rotate = self._made.build_rotate_to_file(FileRow(served_name=name), position)
         self._made.describe(file.start, format_description)
         self.position = position
         described = format_description_for_dump(format_description, from_start=False, log_pos=0)
         return [rotate, GeneratedEvent(event=described)]
-
-    # -- files ------------------------------------------------------------------------------
 
     def open(self, begin: DumpStart, format_description: BytesLike) -> list[GeneratedEvent]:
         """Start the dump at `begin`, and return the opening artificial events.
@@ -165,14 +167,18 @@ class DumpSession:
         described = format_description_for_dump(
             format_description,
             from_start=False,
-            # With a dump by position this event must not change the replica's position.
+            # Set log_pos to 0 for a replica that uses file and position, which would otherwise move
+            # its position back to the end of this FORMAT_DESCRIPTION event.
             log_pos=0 if self._excluded is None or file.cut_position else stored_log_pos,
         )
         return [*events, GeneratedEvent(event=described)]
 
     @property
     def needs_first_transaction(self) -> bool:
-        """Whether `record_first_transaction` must be called after `open`."""
+        """Whether the dump must look up the first GTID of its starting binlog file and pass it to
+        `record_first_transaction`. That is needed for a MySQL replica that uses GTID
+        auto-positioning.
+        """
         request = self._request
         return isinstance(request.gtid_set, GtidSet) and not request.file_name
 
@@ -256,7 +262,9 @@ class DumpSession:
     def _set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.describe(start, format_description)
         self._adapts = self._made.is_mariadb and self._adapter.is_needed
-        self._adapts &= self._request.tables is None  # a filtered dump adapts after filtering
+        # With a table filter, `FilteredOutput` replaces unsupported MariaDB events itself, after
+        # filtering.
+        self._adapts &= self._request.tables is None
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
@@ -271,8 +279,8 @@ class DumpSession:
         return refused(errors.same_server_id_error(self._request.server_id, self._made.file_name))
 
     def may_end_in_row(self, row: Row, *, is_new: bool) -> bool:
-        """Return whether the dump may be refused in this index row, or reach its `until`
-        position.
+        """Return whether the dump may end within the batch of events that `row` describes, either
+        with an error or because a MariaDB replica reaches its START SLAVE UNTIL position.
         """
         until = self._window.until if self._window is not None else None
         return (
@@ -285,11 +293,9 @@ class DumpSession:
             or self.error_for_same_server_id(row, is_new=is_new) is not None
         )
 
-    # -- MariaDB positions ------------------------------------------------------------------
-
     def note_file(self, file: FileRow, state: ServedState) -> None:
-        """Update the tracked MariaDB positions when the dump is about to start in or enter
-        `file`.
+        """Record which of a MariaDB replica's start and stop GTIDs precede the binlog file `file`.
+        Call this before the dump starts in that file or moves on to it.
         """
         window = self._window
         if window is not None and any(place.ahead for place in window.places):
@@ -325,8 +331,9 @@ class DumpSession:
         return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
 
     def unknown_domain_in(self, row: Row) -> int | None:
-        """Return a domain that is new to the log in this row but in the replica's position, or
-        None.
+        """Return a MariaDB replication domain that is part of the replica's GTID position and
+        appears in the relay's log for the first time in this batch of events, or None. The
+        replica's GTID in that domain must then be checked with `check_domain`.
         """
         if self._unknown_domains:
             for uuid in decode_cached_gtid_set(row.row.gtids).uuids():
@@ -346,14 +353,12 @@ class DumpSession:
         if refusal is not None:
             raise refused(refusal)
 
-    # -- rows -------------------------------------------------------------------------------
-
     def skips(self, row: Row, first: int, file: FileRow) -> bool:
-        """Skip the packets of an index row, from packet `first` on, if the replica needs none of
-        them. Return whether they were skipped.
+        """Skip the batch of events that `row` describes, from packet `first` on, if the replica
+        already has all of its transactions. Return whether the batch was skipped.
 
-        A skipped row need not be read from disk. The last row of a file is never skipped, because
-        it may end with a ROTATE.
+        A skipped batch need not be read from disk. The last batch of a binlog file is never
+        skipped, because it may end with a ROTATE.
         """
         if self._excluded is None or row.index >= file.last_index:
             return False
@@ -374,8 +379,9 @@ class DumpSession:
     def pieces(
         self, row: Row, batch: ServedBatch, first: int, file: FileRow, state: ServedState
     ) -> list[Piece]:
-        """Return the stored packets and artificial events to send for the row from packet `first`
-        on.
+        """Decide what the replica is sent for one batch of binlog events, from packet `first` on.
+        Return the ranges of stored packets that the replica lacks, together with the artificial
+        events that must go between them.
         """
         last = row.row.packets
         assert 0 <= first < last <= batch.count
@@ -434,10 +440,11 @@ class DumpSession:
         return [GeneratedEvent(event=made), *rest, *pieces[1:]]
 
     def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
-        """Return whether all packets of the index row can be sent exactly as they are stored.
+        """Return whether the replica can be sent the whole batch of events that `row` describes,
+        exactly as it is stored on disk.
 
-        The packets then need not be read; call `advance_past_row` after sending them. The result is
-        False for the last row of a file, which may end with a ROTATE.
+        The batch then need not be read into memory; call `advance_past_row` after sending it. The
+        result is False for the last batch of a binlog file, which may end with a ROTATE.
         """
         each = row.row
         if first or not each.HasField("first_sequence") or row.index >= file.last_index:
@@ -463,16 +470,18 @@ class DumpSession:
         return self._met
 
     def advance_past_row(self, row: Row) -> None:
-        """Advance the position past an index row that was sent completely."""
+        """Move the dump's binlog position to the end of a batch of events that was sent
+        completely.
+        """
         self.position = row.row.end_position
 
     def heartbeats_to_align(self, row: Row, file: FileRow, sequence: int) -> int:
-        """Return how many heartbeats align the dump's sequence numbers with the row's stored
-        numbers.
+        """Return how many heartbeats must be sent first so that the batch's stored packets have the
+        MySQL sequence numbers that the replica expects, and can be sent unchanged.
 
         `sequence` is the number of the next packet. The result is 0 if no heartbeats are needed or
-        allowed: only a replica that asked for heartbeats gets them, and only if enough of the file
-        follows.
+        allowed: only a replica that asked for heartbeats gets them, and only if enough of the
+        binlog file follows.
         """
         missing = (row.row.first_sequence - sequence) & 0xFF
         asked_for = bool(self._request.heartbeat_period_s)
@@ -499,8 +508,9 @@ class DumpSession:
         return [self.heartbeat()] * count
 
     def parts_with_heartbeats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
-        """Return all packets of the row, with `count` heartbeats before the first transaction's
-        start.
+        """Return all stored packets of the batch, with `count` heartbeats inserted before the first
+        transaction that starts in the batch. The heartbeats make the later packets' stored sequence
+        numbers correct; see `heartbeats_to_align`.
         """
         last, end = row.row.packets, row.row.end_position
         starts = batch.transaction_packets
@@ -514,18 +524,21 @@ class DumpSession:
         return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
 
     def can_use_shared_packets(self, visible: VisibleEnd) -> bool:
-        """Return whether the client has read exactly up to `visible`, and later packets need no
-        inspection for this client, so that `take` can handle them.
+        """Return whether this replica can be sent the same new packets as all other caught-up
+        replicas. The replica must have received everything up to the end of the log (`visible`),
+        and must need no checks of its own on later events.
         """
         is_there = (self.file, self.position) == (visible.file, visible.position)
         inspects = self._shares_id or self._request.until or self._emptier is not None
         return is_there and not self._owes_heartbeat and not inspects
 
     def take(self, packets: NextPackets) -> SharedPackets | None:
-        """Advance the position past shared packets, and return them in this client's form.
+        """Advance the dump's position past newly committed packets that were prepared for all
+        caught-up replicas, and return the packets without the MariaDB events that this replica does
+        not know.
 
-        Return None if the packets have to be examined row by row. Call this only if
-        `can_use_shared_packets` is true.
+        Return None if the packets must be examined individually, as when the replica already has
+        some of their GTIDs. Call this only if `can_use_shared_packets` is true.
         """
         if self._skipping and not packets.begins_transaction:
             return None
@@ -597,7 +610,10 @@ class DumpSession:
         self._made.has_rotated = True
 
     def _move_to_row(self, row: BatchRow, first: int, file: FileRow) -> None:
-        """Move the position to the start of this row. Only a known gap may lie in between."""
+        """Move the dump's binlog position to the start of the batch of events `row`. The position
+        changes only across a recorded gap (a part of the file that the relay never received), and
+        the replica must then be told its new position.
+        """
         if first or row.start_position == self.position:
             return
         start, end = self.position, row.start_position
@@ -611,8 +627,6 @@ class DumpSession:
         """Whether the last event was skipped, so that a heartbeat may be sent now."""
         return self._skipping
 
-    # -- heartbeats -------------------------------------------------------------------------
-
     def at_end(self, visible: VisibleEnd) -> list[GeneratedEvent]:
         """Return the events for the end of the log: a heartbeat if the last events were skipped."""
         if visible.file != self.file:
@@ -620,7 +634,9 @@ class DumpSession:
         request, made = self._request, self._made
         is_by_position = request.is_server and request.kind == "position"
         if is_by_position and made.is_mariadb and visible.position > self.position:
-            # A MariaDB replica takes no position from a heartbeat, and no event may follow the gap.
+            # The binlog file ends in a part that the relay never received. Move the MariaDB replica
+            # past that part with a ROTATE, because it ignores the position in a heartbeat and no
+            # further event may arrive.
             self.position, self._owes_heartbeat = visible.position, False
             return made.build_position_reset(self.position)
         return self._move_to_file_end(visible.position)

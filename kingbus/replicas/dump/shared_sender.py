@@ -26,7 +26,9 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
 LAG_INDEX_ROWS_MAX: Final = 256
-"""A dump that lags by more than this many index rows continues in its own task."""
+"""A replica that is more than this many batches of events behind is no longer served together with
+the caught-up replicas, and its dump continues in its own task.
+"""
 DUMPS_PER_ROUND: Final = 64
 """How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
 BYTES_PER_ROUND: Final = 4 << 20
@@ -100,8 +102,9 @@ class SharedSender:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send new packets and heartbeats to the waiting dumps, until cancelled."""
-        # If this task restarts after a failure, release the dumps, so that each handles the packets
-        # that caused the failure in its own task.
+        # Dumps are already waiting only if this task was restarted after an exception. Wake them,
+        # so that each dump sends the pending packets in its own task and the same packets cannot
+        # fail this task again.
         for each in tuple(self._waiting):
             self._wake_dump(each)
         task_status.started()
@@ -114,11 +117,12 @@ class SharedSender:
                 await self._send_heartbeats()
 
     async def wait(self, dump: WaitingDump, *, asks: bool = False) -> None:
-        """Serve a dump that has reached the end of the log, until the dump has to continue in its
-        own task.
+        """Send new transactions and heartbeats on behalf of a binlog dump that has reached the end
+        of the log. Return when the dump must continue in its own task, for example because its
+        socket is full.
 
-        `asks` marks a semi-sync dump, which may need a heartbeat ACK_REQUEST_SECONDS after any
-        `take`. Exceptions of the dump's `take` and `beat` are raised here.
+        Set `asks` for a semi-sync replica, which may need a heartbeat ACK_REQUEST_SECONDS after any
+        transaction. Exceptions of the dump's `take` and `beat` are raised here.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if dump.place is not self._log.state.visible and not self._send_missed_packets(dump):
@@ -192,8 +196,8 @@ class SharedSender:
         for each in tuple(self._waiting):
             if each.dump.place is newest.end:
                 continue
-            # This dump is at another position, which happens if several batches were applied
-            # together.
+            # Prepare other packets for a dump that is not at the position just before the newest
+            # batch of events. That happens if several batches were committed together.
             if each.dump.place is not place:
                 place = each.dump.place
                 packets = self._next(place)

@@ -13,15 +13,22 @@ import trio
 from kingbus.binlog.gtid import GtidSet
 
 REPORT_PAUSE_SECONDS: Final = 0.2
-"""The pause between two requests for a report, however many replicas wait."""
+"""The minimum pause between two queries of the source's GTID set on behalf of replicas that are
+ahead of the relay, however many such replicas are waiting.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceReport:
-    """The leader's report about the source. The default values mean that nothing is known."""
+    """The state of the source server as the leader node reports it. The report is used to decide
+    whether a replica that is ahead of the relay should wait or be refused. The default values mean
+    that nothing is known.
+    """
 
     has_source: bool = True
-    """False if the relay is not going to receive anything that a replica could have."""
+    """Whether the relay has a source from which the transactions of a replica that is ahead could
+    still arrive. If False, such a replica is refused.
+    """
     coming: GtidSet | None = None
     """The GTIDs that the source has and the relay lacked; None if the source did not answer."""
     clock: int | None = None
@@ -42,10 +49,11 @@ class SourceReport:
 
 
 class SourceReports:
-    """Fetches and caches reports about the source. `run` must be running.
+    """Fetches and caches the source's state (`SourceReport`) for replicas that are ahead of the
+    relay. Reports are fetched only while `run` is running.
 
-    `ask` must have a time limit and raise nothing. When it returns, this node has applied
-    everything that the leader had.
+    The function `ask` fetches one report, and must have a time limit and raise nothing. When `ask`
+    returns, this node has applied all Raft log entries that the leader had.
     """
 
     def __init__(self, ask: Callable[[], Awaitable[SourceReport]]) -> None:
@@ -55,24 +63,27 @@ class SourceReports:
         self._wanted = trio.Event()
 
     def since(self, moment: float, *, age_max: float) -> SourceReport | None:
-        """Return the newest report that was requested after `moment`, or None.
+        """Return the cached report of the source's state if it was requested after the time
+        `moment`, or else None.
 
-        A new report is fetched in the background if there is none, or if it is older than `age_max`
-        seconds.
+        A new report is fetched in the background if there is no such report, or if it is older than
+        `age_max` seconds.
         """
         if self._asked_at < max(moment, trio.current_time() - age_max):
             self._wanted.set()
         return self.cached_report_since(moment)
 
     def cached_report_since(self, moment: float) -> SourceReport | None:
-        """Return the newest report that was requested after `moment`, without fetching a new
-        one.
+        """Return the cached report of the source's state if it was requested after the time
+        `moment`, or else None. No new report is fetched.
         """
         latest = self._latest
         return latest if latest is not None and latest.asked_at >= moment else None
 
     async def run(self) -> None:
-        """Fetch the requested reports, until cancelled."""
+        """Fetch a new report of the source's state whenever a waiting replica asks for one, until
+        cancelled.
+        """
         while True:
             await self._wanted.wait()
             self._wanted, self._asked_at = trio.Event(), trio.current_time()

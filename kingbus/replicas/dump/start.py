@@ -43,8 +43,9 @@ class DumpStart:
     file: FileRow
     position: int
     counted: int = 0
-    """The corrected position of a replica that added up event lengths across a gap in the file, or
-    0. It is used if no event starts at `position`; see `_position_across_gaps`.
+    """An alternative start position, or 0, which is used if no event starts at `position`. A
+    replica that computes its position from event lengths reports too low a position after a part of
+    the file that the relay never received; see `_position_across_gaps`.
     """
     unknown_domains: frozenset[int] = frozenset()
     """Domains of a MariaDB replica's position that the log does not have yet."""
@@ -77,8 +78,9 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
         file = state.find_file_by_name(request.file_name)
         if file and request.rising_names:
             names = request.rising_names()
-            # A source that is itself a relay can use the same renumbered ("rising") names. The
-            # client means the name that this relay gave it, so try that first.
+            # CDC connectors see renumbered binlog file names. If the source is another relay, its
+            # files can have names of the same form, so first look the name up among the names that
+            # this relay gave out.
             if own := names.ordinal(request.file_name):
                 file = state.file(own)
             elif had is None and names.is_ambiguous(file):
@@ -105,8 +107,9 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
         error = errors.position_past_end_error()
         raise refused(error) if file.closed else PerhapsBehindError(error)
     counted = _position_across_gaps(request, file)
-    # Correct the position only if the relay has renamed the file. No replica can have read that
-    # name from the source, so none can have a valid position inside a gap of the file.
+    # Apply the corrected position only if the relay serves the file under a name of its own. Under
+    # the source's name, a replica may have read the file directly from the source, and then its
+    # position may be right as it is.
     certain = counted if file.served_name != file.name else 0
     refusal = error_for_position_in_gap(file, request.position, counted)
     if refusal is not None and not certain:
@@ -139,10 +142,12 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
 
 
 def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
-    """Raise if the replica is ahead of this log, or lacks transactions that were purged.
+    """Check a MySQL replica's GTID set before its dump starts. Raises PerhapsBehindError if the
+    replica has transactions that the relay lacks, and DumpRefusedError if it needs purged
+    transactions.
 
-    Only the uuids of this log's sources are compared, since a replica also sends those of other
-    servers, such as its own.
+    Only GTIDs of the relay's past and present sources count as extra, since a replica also reports
+    GTIDs of other servers, such as its own.
     """
     config = state.source_config
     if config is not None and config.mode == "position":
@@ -152,8 +157,8 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
     if extra:
         raise PerhapsBehindError(errors.replica_has_more_gtids_error(str(extra)), extra)
     missing = state.purged.subtract(gtids)
-    # Refuse only for purged transactions. If the missing transactions are in a later gap, the dump
-    # stops there.
+    # Refuse the replica now only if it needs transactions from before the oldest stored file. If it
+    # only lacks transactions that the relay never received (a later gap), serve it up to that gap.
     if missing and missing.overlaps(purged_before_first_file(state)):
         raise refused(errors.required_gtids_purged_error(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)

@@ -59,11 +59,14 @@ CATCH_UP_RETRY_SECONDS: Final = 0.5
 """The pause between attempts to catch up while the cluster has no leader."""
 POLL_INTERVAL_RANGE_SECONDS: Final = (0.02, 1.0)
 REPORT_INTERVAL_RANGE_SECONDS: Final = (0.5, 5.0)
-"""The shortest and longest interval between checks of a waiting replica (POLL_SECONDS), and between
-reports about the source (REPORT_SECONDS). Both grow with the time that the replica has waited.
+"""The shortest and longest interval between queries of the source's state while a replica is ahead
+of the relay. The interval grows with the time that the replica has waited, as does the interval of
+local checks (`POLL_INTERVAL_RANGE_SECONDS`).
 """
 REPORT_WAIT_SECONDS_MAX: Final = 1.0
-"""How long a dump that could otherwise start waits for a report about the source."""
+"""The longest time that the start of a binlog dump is delayed to ask the source for its GTIDs and
+clock. After that the dump is judged without the answer.
+"""
 INDEX_ROWS_PER_READ: Final = 256
 
 
@@ -101,7 +104,10 @@ class KnowsReceiver(Protocol):
 
 
 class StartSearch:
-    """Finds the start of one dump. If `reports` is None, the source is never consulted."""
+    """Finds the binlog file and position at which a replica's dump starts, waiting if the replica
+    is ahead of this node. `reports` tells whether the source has the replica's extra transactions;
+    if it is None, the source is never asked.
+    """
 
     def __init__(
         self,
@@ -131,7 +137,9 @@ class StartSearch:
         self._is_held = False
 
     async def wait(self, node: ClusterReads | None, seconds_max: float) -> DumpStart | None:
-        """Wait until the dump can start, and return where; None for a non-blocking dump of no log.
+        """Wait until the replica's request can be served, and return the binlog file and position
+        to start at. Return None if the relay has no binlog file yet and the client asked not to
+        block.
 
         Nothing is sent until a heartbeat is due, because a replica that gets an event before an
         error reconnects at once, again and again.
@@ -174,8 +182,6 @@ class StartSearch:
                     assert node is not None
                     self._progress.state = STATE_CATCHING_UP
                     is_current = await self._catch_up(node, seconds_max)
-
-    # -- ahead of the whole cluster ---------------------------------------------------------
 
     def _refuse_unless_waiting(self, behind: ReplicaAhead, seconds_max: float) -> None:
         """Raise DumpRefusedError unless a replica that is ahead of the cluster should keep
@@ -241,10 +247,11 @@ class StartSearch:
         await self._out.send([self.session.heartbeat()] if self.session.can_send_heartbeat else [])
 
     async def _verify_arrived_transactions(self, begin: DumpStart) -> None:
-        """Raise DumpRefusedError if the transactions that arrived are not the replica's own.
+        """After a replica has waited for the relay to catch up with it, raise DumpRefusedError if
+        the newly arrived transactions differ from the replica's despite equal GTIDs or positions.
 
-        Only the replica's GTIDs or position are known. But a transaction that was written after the
-        replica connected cannot be one that the replica already had.
+        The contents cannot be compared. But a transaction that the source wrote after the replica
+        connected cannot be one that the replica already had.
         """
         head_start, extra = self._head_start, self._extra
         if head_start is None or head_start.is_confirmed_by_source(self._relay.state):
@@ -259,8 +266,9 @@ class StartSearch:
         else:
             what, written = f"'{extra}'", await self._last_timestamp_of_gtids(extra)
         if trio.current_time() - self._arrived <= CLOCK_TOLERANCE_SECONDS:
-            # The replica has only just connected, so a later event timestamp could only be due to a
-            # different clock.
+            # Skip the comparison of timestamps if the replica connected only a moment ago, because
+            # over so short a time a difference between clocks cannot be told from a newer
+            # transaction.
             return
         if head_start.arrived_at_source is None:
             head_start.record_source_clock(await self._wait_for_source_report() or self._own_clock)
@@ -268,7 +276,9 @@ class StartSearch:
             raise refused(errors.replica_diverged_error(what))
 
     async def _wait_for_source_report(self) -> SourceReport | None:
-        """Return a report that the source has answered, or None after ANSWER_SECONDS_MAX."""
+        """Wait until the source server has reported its GTIDs, and return that report. Return None
+        if the relay has no source, or after `REPORT_WAIT_SECONDS_MAX`.
+        """
         assert self._reports is not None
         with trio.move_on_after(REPORT_WAIT_SECONDS_MAX):
             while True:
@@ -281,10 +291,10 @@ class StartSearch:
         return None
 
     async def _start(self, *, caught_up: bool) -> DumpStart | ReplicaAhead | WaitForFirstFile:
-        """Decide where the dump starts, like `DumpSession.start`, but also use the source's
-        reports.
+        """Decide where the replica's dump starts, or that it must wait. Unlike `DumpSession.start`,
+        this also takes into account what the source server has.
 
-        A MariaDB replica also counts as ahead if it has a GTID in a domain that the log lacks
+        A MariaDB replica must wait if it has a GTID in a domain that the relay's log lacks
         altogether, and the source has that GTID.
         """
         found = self.session.start(self._relay.state, caught_up=caught_up)
@@ -310,12 +320,13 @@ class StartSearch:
         return found
 
     def _start_after_skipped_range(self) -> DumpStart | None:
-        """Accept the client's position as the start if a new, still idle source ends there.
-        Otherwise return None.
+        """Handle a replica that asks for a position beyond the relay's end just after a change of
+        source. Return that position as the start if the new source's binlog ends exactly there, and
+        otherwise None.
 
-        The relay skipped the source's file up to that position, because it already had the
-        transactions. The log records the skip a moment later, and never while a cluster member runs
-        an earlier version.
+        The relay skipped the new source's file up to that position, because it already had the
+        transactions. The Raft log records the skip a moment later, and never while a cluster member
+        runs an earlier version.
         """
         file = self._relay.state.find_file_by_name(self._request.file_name)
         if self._reports is None or file is None:
@@ -326,7 +337,9 @@ class StartSearch:
         return None
 
     async def _last_timestamp_of_gtids(self, gtids: GtidSet) -> int:
-        """Return the timestamp of the last of these newly arrived transactions, or 0 if unknown."""
+        """Return the event timestamp of the last transaction in `gtids` that the relay has received
+        since the waiting replica was last checked, or 0 if there is none.
+        """
         last: Row | None = None
         after, end = self._seen_index - 1, self._relay.state.visible.index
         while after < end and (
@@ -345,8 +358,6 @@ class StartSearch:
             if transaction is not None and gtids.contains_gtid(*transaction):
                 return EventHeader.decode(batch.event(packet)).timestamp
         return 0
-
-    # -- the start --------------------------------------------------------------------------
 
     async def _error_if_same_as_source(self) -> MySQLError | None:
         identity = self._identity
@@ -371,8 +382,12 @@ class StartSearch:
         )
 
     async def _settled(self, begin: DumpStart) -> DumpStart:
-        """Choose between the requested position and the position corrected for gaps
-        (`begin.counted`), by checking at which of them an event starts.
+        """Return a start position at which an event really begins: the position that the replica
+        requested, or else that position corrected for parts of the file that the relay never
+        received (`begin.counted`).
+
+        Raises DumpRefusedError if neither fits and the requested position lies in such a missing
+        part.
         """
         if not begin.counted or await self._is_event_start(begin.file, begin.position):
             return begin

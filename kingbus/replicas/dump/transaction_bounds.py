@@ -17,10 +17,11 @@ _INDEX_ROWS_PER_READ = 256
 async def find_transaction_start(
     relay: ReadableBinlog, file: FileRow, row: Row, position: int
 ) -> tuple[int, int, int] | None:
-    """Return the entry index, packet and position at which the transaction around `position`
-    starts.
+    """Find the start of the transaction that contains the binlog `position`, and return its Raft
+    log index, packet number and binlog position.
 
-    `position` must be in `row`. Return None if it lies between transactions.
+    `position` must be in the batch of events that `row` describes. Return None if `position` lies
+    between transactions.
     """
     batch = await relay.read_batch(row)
     packet = batch.find_packet_at_position(position)
@@ -53,7 +54,9 @@ async def _row_before(relay: ReadableBinlog, file: FileRow, row: Row) -> Row:
 
 
 async def find_transaction_end(relay: ReadableBinlog, row: Row, packet: int) -> int:
-    """Return the first position between transactions after this packet of an index row."""
+    """Return the binlog position at which the transaction ends that contains packet number `packet`
+    of the batch of events `row`. Later batches are read if the transaction continues in them.
+    """
     rows: list[Row] = []
     while True:
         batch = await relay.read_batch(row)

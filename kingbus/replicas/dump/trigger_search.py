@@ -1,7 +1,8 @@
-"""Finds the views and triggers that were created before a filtered dump began.
+"""Searches older binlog events for the views and triggers that were created before a dump with a
+table filter (`--tables`) began.
 
-A dump does this once, when it first meets pt-table-checksum. Only the parts of the log are read
-whose notes allow for such statements.
+A dump runs this search once, when it first meets a statement of pt-table-checksum. Parts of the log
+whose stored summaries show no such DDL are not read.
 """
 
 from collections.abc import Awaitable, Callable

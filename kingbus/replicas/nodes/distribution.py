@@ -44,7 +44,8 @@ def plan_replica_moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     )
     held = {node.name: len(node.replicas or ()) for node in takers}
     share, left = divmod(sum(held.values()) + len(moving), len(takers))
-    # If the number is not divisible, the nodes with the most replicas keep one more.
+    # If the replicas cannot be divided evenly, give the remainder to the nodes that already have
+    # the most replicas, so that as few as possible move.
     order = sorted(takers, key=lambda node: (-held[node.name], node.name))
     room = {}
     for place, node in enumerate(order):

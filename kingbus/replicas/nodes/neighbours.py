@@ -29,10 +29,14 @@ CALL_SECONDS_MAX: Final = 2.0
 CHANGE_POLL_SECONDS: Final = 1.0
 """The interval between checks for changes of this node's replicas and state."""
 LEAVE_SECONDS_MAX: Final = 6.0
-"""How long a listener waits for its replicas to leave. They request the list every five seconds."""
+"""How long a listener that is being closed waits for its replicas to move to other nodes. A replica
+with asynchronous connection failover fetches the list of nodes every five seconds.
+"""
 LEAVE_POLL_SECONDS: Final = 0.05
 REMOVAL_SECONDS_MAX: Final = 10.0
-"""If the removal of a member fails, it accepts replicas again after this time."""
+"""A node that is about to be removed from the cluster sends its replicas away. If the node is still
+a member after this many seconds, it accepts replicas again.
+"""
 STORAGE_FAULT_HOLD_SECONDS: Final = 30.0
 """A node that could not store transactions keeps reporting the fault for this long, so that a disk
 that stalls again and again does not send replicas back and forth.
@@ -47,11 +51,15 @@ class Listener(Protocol):
         ...
 
     def has_movable_replicas(self) -> bool:
-        """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
+        """Return whether any connected replica uses MySQL's asynchronous connection failover, and
+        can therefore switch to another node by itself.
+        """
         ...
 
     def can_send_away(self) -> bool:
-        """Return whether another node accepts replicas."""
+        """Return whether another node of the cluster currently accepts replicas, so that this
+        node's replicas have somewhere to move.
+        """
         ...
 
 
@@ -118,8 +126,6 @@ class ReplicaLocations:
         self._sent: dict[int, bytes] = {}
         self._changed = trio.Event()
 
-    # Queries -------------------------------------------------------------------------------------
-
     def replicas(self, member: int, channel: int) -> Sequence[str] | None:
         """Return the replicas that are attached to a member, or None if it has not reported
         them.
@@ -151,8 +157,6 @@ class ReplicaLocations:
     def _own_closing_channels(self) -> Collection[int]:
         is_drained = trio.current_time() < self._drained_until
         return self._leaving | set(self._listeners()) if is_drained else frozenset(self._leaving)
-
-    # Exchange between members --------------------------------------------------------------------
 
     async def run(self) -> None:
         """Send changes to the other members, until cancelled."""
@@ -203,8 +207,6 @@ class ReplicaLocations:
             # The reply may be lost, so also send this node's report in a call of its own.
             self._sent.pop(caller, None)
         return own
-
-    # Leaving -------------------------------------------------------------------------------------
 
     async def move_replicas_away(self, channels: Collection[int]) -> None:
         """Send the replicas of these channels to other nodes; returns when they are gone.

@@ -1,4 +1,6 @@
-"""Lists the addresses at which the members serve a channel's replicas, from log and membership."""
+"""Builds the list of nodes to which a replication channel's replicas can connect, with each node's
+address and health. The list is derived from the replicated state and the cluster's membership.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -74,8 +76,9 @@ def _advertised_address(attributes: MemberAttributes | None, channel: int) -> Ad
 
 
 def _is_process_down(status: NodeStatus, member_id: int) -> bool:
-    """Return whether the member's process has ended. Such a member delays no replica, and may
-    return.
+    """Return whether another member's kingbus process is known to have ended. Such a member is not
+    reported to replicas as expelled, because a connection to it fails at once and the process may
+    be restarted.
     """
     peer = status.peers.get(member_id)
     return peer is not None and peer.facts is not None and peer.facts.is_down
@@ -90,11 +93,12 @@ def source_nodes(
     neighbours: ReplicaLocations,
     isolation: IsolationPolicy,
 ) -> list[SourceNode]:
-    """Return the nodes that have a started listener, each with its state as this node knows it.
+    """Return the nodes that accept replica connections, each with its address and health as this
+    node sees them.
 
-    Replicas leave a stuck node if there is a healthy one; otherwise they get the stored log. Only a
-    majority marks a node as expelled, as in Group Replication, because the replicas of an isolated
-    node need the other nodes.
+    A node that cannot store new transactions is marked as leaving if a healthy node exists, so that
+    its replicas move. As in Group Replication, an unreachable node is marked as expelled only if
+    this node is part of a majority, because the replicas of an isolated node need the other nodes.
     """
     up = status.up
     voters = set(cluster.voters)

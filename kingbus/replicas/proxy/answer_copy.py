@@ -29,9 +29,10 @@ writes would cost more than the copying.
 
 
 class AnswerCopy:
-    """Copies answers to the client, from the first command that is passed on until `settle`.
+    """Copies the source's responses to a client whose queries are forwarded to the source
+    (`--queries-as`). Copying runs from the first forwarded command until `settle` is called.
 
-    `rests` is called whenever the source seems to have answered everything.
+    The callback `rests` is called whenever the source seems to have answered every command.
     """
 
     def __init__(
@@ -49,7 +50,9 @@ class AnswerCopy:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the source seems to have answered everything."""
+        """Whether the source seems to have answered all commands that were forwarded to it. This is
+        a guess, because the copied responses are not parsed.
+        """
         return self._is_whole and not self._is_awaited
 
     @property
@@ -92,9 +95,11 @@ class AnswerCopy:
             await trio.sleep(_RESULT_BUFFERING_SECONDS)
 
     async def settle(self) -> Charset:
-        """Wait until the client has been sent every answer; `run` then returns.
+        """Wait until the source has answered all forwarded commands and the responses have been
+        copied to the client, after which `run` returns.
 
-        Returns the character set of results, which any statement may have changed.
+        Return the session's current result character set, which any forwarded statement may have
+        changed.
         """
         link, was_idle = self._link, self.is_idle
         if self._marker is None:

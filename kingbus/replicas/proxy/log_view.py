@@ -51,8 +51,9 @@ would be out of date after a purge.
 
 @dataclass(frozen=True, slots=True)
 class Amendment:
-    """The extra work for a passed-on statement: variables to set before it, and an answer to
-    change.
+    """The adjustments that a statement forwarded to the source needs in order to show the relay's
+    binlog instead of the source's: user variables to set before it runs, and how to edit its
+    result.
     """
 
     route: Route
@@ -93,13 +94,15 @@ class LogView:
         """Return a COM_QUERY or COM_STMT_PREPARE command with the relay's values put into its
         text.
         """
-        # ASCII can be compared with any column, but would give a user variable a narrower type.
+        # Insert values as ASCII, which can be compared with a column of any character set. In a SET
+        # statement use utf8mb4, because a user variable would keep the narrower character set.
         charset = "utf8mb4" if command[1:4].upper() == b"SET" else "ascii"
 
         def variable(name: str) -> str | None:
             variables = self._session.system_variables
             if name not in SEMI_SYNC_ENABLED_VARIABLES and name not in variables.names():
-                # This kind of server has no such variable, so leave the statement unchanged.
+                # The server flavor that the relay presents (MySQL or MariaDB) has no such variable,
+                # so do not substitute a value for it.
                 return None
             value = variables.select(name)
             is_late = prepares and name == "gtid_purged"
@@ -117,8 +120,9 @@ class LogView:
         )
 
     def amendment(self, sql: str, routed: RoutedStatement, command: bytes) -> Amendment | None:
-        """Return the extra work for a rewritten command, or None if its answer can simply be
-        copied.
+        """Return which user variables must be set before the source runs this statement, and how
+        its result must be edited. Return None if the source's result can be copied to the client
+        unchanged.
         """
         needs = (
             _GTID_PURGED_VARIABLE.encode() in command,

@@ -48,10 +48,11 @@ _STATEMENT_ID_SLICE: Final = slice(1, 5)
 
 
 class PassThrough:
-    """Routes each command of one client to the source or to the relay.
+    """Decides for each command of a client with query forwarding (`--queries-as`) whether the
+    source or the relay answers it.
 
-    `ask_relay` answers a statement as for any other user. `is_greeted` returns whether a thread id
-    was given out by the relay to a connection whose statements pass through.
+    `ask_relay` executes a statement on the relay, as for a user without forwarding. `is_greeted`
+    returns whether a thread id belongs to one of the relay's own connections with forwarding.
     """
 
     def __init__(
@@ -197,7 +198,7 @@ class PassThrough:
         link = self.source.link
         self._protocol.status = self._session.status if link is None else link.status
 
-    # Prepared statements -------------------------------------------------------------------------
+    # The following methods handle prepared statements.
 
     async def _handle_prepare(self, sql: str, command: bytes) -> bytes:
         # Set an unused id first, so that after a failed PREPARE an earlier statement does not count
@@ -269,14 +270,13 @@ class PassThrough:
         await self._wait_for_source_answers()
         return self._protocol.send_ok()
 
-    # Answers that the relay writes ---------------------------------------------------------------
-
     async def _answer_from_relay(
         self, sql: str, routed: RoutedStatement, *, binary: bool = False
     ) -> bytes:
         await self._wait_for_source_answers()
         variables = self._session.system_variables
-        # When the relay answers instead of the source, it must report the source's identity.
+        # The relay is answering a query that normally goes to the source, so report the source's
+        # server_id and server_uuid instead of the relay's own.
         variables.overridden = self.source.identity() if routed.is_known else {}
         try:
             result = await self._ask_relay(sql)

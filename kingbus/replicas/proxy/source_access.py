@@ -40,15 +40,17 @@ _FILE_NAMES_POLL_SECONDS: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class SourceServer:
-    """The server that the log names as the source."""
+    """The address and server uuid of the database server from which the relay currently
+    replicates.
+    """
 
     address: str
     uuid: str
 
 
 def current_source_server(state: RelayState) -> SourceServer | None:
-    """Return the chosen source, or None if there is none or no server has answered at its
-    address.
+    """Return the address and uuid of the server from which the relay replicates. Return None if no
+    source is configured, or if its uuid is not known yet because the relay has never reached it.
     """
     config, choice, session = state.source_config, state.choice, state.source
     if config is None or not config.addresses:

@@ -59,7 +59,8 @@ def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameL
 def rename_files(
     places: Sequence[FileNameLocation], served_name: Callable[[str], str]
 ) -> dict[str, str]:
-    """Replace the file names at `places` by served names, and return served name -> source's
+    """Replace the source's binlog file names at `places` in a query result with the names under
+    which the relay serves those files. Return a mapping from each new name to the source's original
     name.
     """
     names: dict[str, str] = {}
@@ -81,7 +82,9 @@ def remove_gtids(status: RawResult) -> None:
 
 
 def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:
-    """Replace values in a list of variables; None takes a variable off the list."""
+    """Edit the source's result of SHOW VARIABLES, SHOW STATUS or a similar query in place, so that
+    it shows the given `values`. A value of None removes that variable's row.
+    """
     for name, value in values.items():
         for row, at in _find_variable_cells(result, sql, name):
             if value is None:
@@ -164,8 +167,8 @@ def append_newer_source_files(
         if later[-1][0] == newest:
             rows = [*held.rows[:-1], *reversed(later)]
             break
-    # List only the source's newest file, because it is not known yet with which file of a new
-    # source the relay will begin.
+    # The source does not list the relay's newest file, as after a change of source. Append only the
+    # source's newest file, because it is not known yet at which of its files the relay will begin.
     else:
         rows = [*held.rows, *later[:1]]
     count = len(at_source.columns)

@@ -142,8 +142,6 @@ class SourceSession:
         assert self.link is not None
         await self._access.kill(self._server, self._account(), self.link, what)
 
-    # Connecting ----------------------------------------------------------------------------------
-
     def can_defer_set(self, setting: bytes) -> bool:
         """Return whether this SET command can be stored until the session on the source begins."""
         size = sum(map(len, self._settings)) + len(setting)
@@ -234,8 +232,9 @@ class SourceSession:
                 await self._access.changed().wait()
             self._check_source_unchanged()
             if self._copy is not None or self._connection.command == SLEEP:
-                # Check the login only at these times, and never while the user changes their own
-                # password.
+                # Check that the client's account is still valid only while the client is idle or
+                # its results are being copied. At other times the relay may be executing the user's
+                # own password change, which must not end the session.
                 self._session.check_login()
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed")
@@ -262,8 +261,6 @@ class SourceSession:
                     "and does not answer a new login"
                 )
 
-    # Commands ------------------------------------------------------------------------------------
-
     async def pass_on(self, command: bytes) -> None:
         """Send a command; its answer is copied to the client in the background."""
         if self._copy is not None and command[0] not in COMMANDS_WITHOUT_ANSWER:
@@ -280,7 +277,10 @@ class SourceSession:
         self._connection.doing(SLEEP, now=self._session.clock())
 
     async def finish(self) -> None:
-        """Stop copying answers before a dump begins, without waiting long for an idle source."""
+        """Stop copying the source's responses to the client, because the client has requested a
+        binlog dump. If the source seems idle, wait only briefly for it to confirm that nothing is
+        pending.
+        """
         if self._copy is not None and self._copy.is_idle:
             with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
                 await self.settle()

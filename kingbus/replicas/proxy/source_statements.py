@@ -121,10 +121,12 @@ def format_sql_constant(value: Value, charset: str = "ascii") -> str:
 
 
 def build_set_file_variables(served: str, name: str) -> str:
-    """Build the SET statement for the user variables that `FILE_NAME_PARAMETER_SQL` reads.
+    """Build a SET statement that lets the source translate a binlog file name in a prepared
+    statement's parameter, from the relay's name `served` to the source's `name`.
+    `FILE_NAME_PARAMETER_SQL` reads the variables that are set.
 
-    If the served name differs from the source's, a prefix makes all other names invalid, because
-    the source could have a different file of such a name.
+    If the two names differ, every other file name is made invalid with a prefix, because the source
+    could have an unrelated file of that name.
     """
     mark = "" if served == name else ":"
     values = {"mark": mark, "served": mark + served, "file": name}

@@ -135,8 +135,9 @@ class BinlogServer:
         accounts.
         """
         self.gone = gone
-        """A function that returns the error to send to replicas if this server has nothing left to
-        serve, and otherwise None.
+        """A function that returns None while this server can serve its replication channel. Once
+        the server has nothing left to serve, the function returns the error with which its replicas
+        are disconnected.
         """
         self.tell_members = tell_members
         """A function that reports the ended binlog dumps (see `pop_ended_dumps`) to the other nodes
@@ -144,7 +145,9 @@ class BinlogServer:
         """
         self.source_access = source_access
         self.passes_through = False
-        """Whether any user's statements go to the source."""
+        """Whether at least one user account has its queries forwarded to the source server
+        (`--queries-as`).
+        """
         self._handed_over: set[Connection] = set()
         self.recovered: set[str] = set()
         """The users of point-in-time recoveries whose database server has received everything and
@@ -191,8 +194,6 @@ class BinlogServer:
         finally:
             self._nursery = self._listening = self._address = None
             self._begun = trio.Event()
-
-    # Listening ---------------------------------------------------------------------------------
 
     @property
     def is_running(self) -> bool:
@@ -276,8 +277,6 @@ class BinlogServer:
             lambda connection: gone or error_if_dump_not_allowed(connection, self)
         )
 
-    # What the node sets and shows ----------------------------------------------------------------
-
     @property
     def login_tls_context(self) -> ssl.SSLContext | None:
         """The TLS context for the next login.
@@ -295,15 +294,17 @@ class BinlogServer:
         self.users.replace(users)
         before, self.passes_through = self.passes_through, any(user.queries for user in users)
         if self.passes_through and not before:
-            # Jump to a random, high range of thread ids. Drivers send KILL on a new connection,
-            # which may reach another node. The id must not match a connection that takes a snapshot
-            # there, nor a session on the source.
+            # Once queries are forwarded to the source, give out thread ids from a random, high
+            # range. Drivers send KILL over a new connection, which may reach another node or be
+            # forwarded to the source, and there the id must not match an unrelated session.
             skipped = _HIGH_THREAD_ID_OFFSET + secrets.randbits(THREAD_ID_BITS - 2)
             self.connections.skip_thread_ids(skipped)
         self._end_unauthorized_dumps()
 
     def revoke(self, revoked: Revocations) -> None:
-        """Refuse these certificates from now on, with the same effect as `set_users`."""
+        """Replace the list of revoked client certificates. Logins with these certificates are
+        refused from now on, and binlog dumps that use them are ended.
+        """
         if revoked != self.revoked:
             self.revoked = revoked
             self._end_unauthorized_dumps()
@@ -338,15 +339,17 @@ class BinlogServer:
         return [session.replica for session in self.connections.reading_sessions()]
 
     def has_movable_replicas(self) -> bool:
-        """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
+        """Return whether any connected replica uses MySQL's asynchronous connection failover, and
+        can therefore switch to another node by itself.
+        """
         return any(session.keeps_list for session in self.connections.reading_sessions())
 
     def can_send_away(self) -> bool:
-        """Return whether another node accepts replicas."""
+        """Return whether another node of the cluster currently accepts replicas, so that this
+        node's replicas have somewhere to move.
+        """
         nodes = self.properties.source_nodes()
         return any(node.accepts_new_replicas and not node.is_asked for node in nodes)
-
-    # Connections ---------------------------------------------------------------------------------
 
     async def _serve_connection(self, stream: trio.SocketStream, slot: Slot) -> None:
         """Handle one connection from accept to close. The caller handles errors and closes it."""

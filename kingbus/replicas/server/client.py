@@ -64,7 +64,10 @@ from kingbus.sql.queries import Session, answer
 IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""
 ERROR_DELIVERY_SECONDS_MAX = 30.0
-"""How long an idle client can still learn why its session at the source has ended."""
+"""After a client's session has ended with an error, its connection stays open for up to this many
+seconds. A MySQL client shows an error only as the reply to a command, so the relay waits for the
+next command.
+"""
 REFUSAL_REPORT_SECONDS_MAX = 2.0
 """The time limit for reporting a refused dump to the other members."""
 
@@ -101,7 +104,8 @@ class Client:
             with self._connection.scope:
                 await self._serve_client()
             if self._connection.stopping and self._connection.command == SLEEP:
-                # An idle client gets the error, because no packet is partly sent. A dump just ends.
+                # The server is stopping. Send the shutdown error only to an idle client, because a
+                # busy client may have received half a packet. A binlog dump is simply disconnected.
                 await self._send_final_error(server_shutdown())
         except (ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError):
             return
@@ -125,8 +129,6 @@ class Client:
         """Send a final error to the client, unless it would land inside an answer of the source."""
         if self._passing is None or self._passing.source.can_send_error:
             await self._wire.send_final_error(error)
-
-    # Commands ------------------------------------------------------------------------------------
 
     @property
     def _session(self) -> Session:
@@ -179,8 +181,9 @@ class Client:
         at_login = login.queries
 
         def account() -> SourceAccount:
-            """Return the user's account on the source, with its current encrypted password. The
-            ciphertext changes when the cluster gets a new key.
+            """Return the source account under which this user's queries are forwarded. The account
+            is looked up anew on each call, because its password is encrypted again when the cluster
+            key changes.
             """
             now = self.server.users.since(login)
             return now.queries if now and now.queries and now.queries == at_login else at_login
@@ -320,8 +323,9 @@ class Client:
             return
         self._login.record_replica_attempt(is_refused=False)
         if request.file_name == LOGIN_PROBE_FILE_NAME:
-            # This request is kingbus's own test of a login. It must not end the server's real dump,
-            # nor be recorded.
+            # This special file name means that kingbus is only testing whether a replica can log
+            # in. Answer before the dump is registered, because registering would end that replica's
+            # real dump and record a disconnect.
             await self._send_final_error(
                 fatal_dump_error("The trial login of kingbus has succeeded")
             )

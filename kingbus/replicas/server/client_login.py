@@ -62,7 +62,8 @@ class ClientLogin:
         self.is_server = False
         self._is_prompt = False
         self._replica = ""
-        # This identifies the client's process, but only for a tool that repeats its refused logins.
+        # This is the client's process id if the client is a Percona Toolkit program, and otherwise
+        # empty. Those programs repeat a refused login, and the repeats are recognized by this id.
         self._tool_process = ""
         self.user = ""
         # This is true while the client has been asked for the full password and has not sent it.
@@ -259,8 +260,9 @@ class ClientLogin:
         )
 
     async def _refuse_repeated_login(self) -> bool:
-        """Refuse a tool's repeated login without delay, which is safe since no password is
-        tested.
+        """Refuse a Percona Toolkit process that repeats a login which was just refused. The usual
+        delay against password guessing is skipped, which is safe because the password is not
+        checked at all.
         """
         metrics.SERVER_LOGIN_FAILURES.inc()
         error = access_denied(self.user, self._connection.host, using_password=True)
@@ -279,8 +281,9 @@ class ClientLogin:
     async def _event(self) -> Event:
         while isinstance(event := await self._wire.event(), Send):
             if self._protocol.phase is Phase.FULL_AUTH:
-                # Delay the request for the full password, which already reveals that a guess was
-                # wrong.
+                # With caching_sha2_password, the request for full authentication already tells an
+                # attacker that a guessed password was wrong. So apply the delay for failed logins
+                # before sending that request.
                 self._owes_password = True
                 await self._delay_login(
                     self.server.failed_logins.login_delay_seconds(self._connection.host)

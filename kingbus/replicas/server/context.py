@@ -19,10 +19,11 @@ from kingbus.sql.queries import ServerProperties
 
 
 class Dumper(Protocol):
-    """Sends what a dump request asks for, until its end, an error, or cancellation.
+    """A callable that sends a replica the binlog events that it has requested, until the requested
+    end, an error, or cancellation.
 
     Raises DumpRefusedError to end the stream with an ERR packet. `sink` gets complete packets,
-    numbered from 1; `progress.next_sequence` is always the number of the next one.
+    numbered from 1; `progress.next_sequence` is always the number of the next packet.
     """
 
     async def __call__(

@@ -18,7 +18,9 @@ FILTER_RECORD_RENEW_SECONDS: Final = 1.0
 async def record_filtered_replica(
     connection: Connection, request: DumpRequest, nursery: trio.Nursery
 ) -> None:
-    """Record a filtered replica before its dump begins, and keep renewing the record.
+    """Record in the cluster that a replica server receives only some tables (`--tables`), so that
+    it is never promoted to source. The record is written before the dump begins, and renewed while
+    the dump runs.
 
     `nursery` runs the renewal, and must end with the dump. Raises MySQLError.
     """
@@ -32,9 +34,9 @@ async def record_filtered_replica(
 
 
 async def _renew_filter_record(note: Callable[[], Awaitable[None]]) -> None:
-    """Record again and again that the replica is filtered.
-
-    An operator may declare the server reseeded although it still reads with the filter.
+    """Keep rewriting the cluster's record that a replica receives only some tables. An operator
+    clears that record by declaring the server's data complete again, which must not last while the
+    server still replicates through the filter.
     """
     while True:
         await trio.sleep(FILTER_RECORD_RENEW_SECONDS)

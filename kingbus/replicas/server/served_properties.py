@@ -59,10 +59,11 @@ def derive_server_uuid(cluster_id: int) -> str:
 
 
 class ClusterIdentity:
-    """The cluster's server id and uuid, as the source and replicas see them, equal on every node.
+    """The server id and server uuid under which the cluster appears to its source and its replicas.
+    They are the same on every node.
 
-    The source's configuration can override the derived ones. `drawn` returns the number that
-    replaces the cluster id, or 0; see `daemon.identity`.
+    Both are derived from the cluster id, unless the source's configuration overrides them. `drawn`
+    returns a number to use instead of the cluster id, or 0; see `daemon.identity`.
     """
 
     def __init__(
@@ -155,12 +156,13 @@ def _receiver_error_number(status: ReceiverStatus) -> int:
 
 
 class ServedProperties(ClusterIdentity):
-    """Implements `ServerProperties` from the applied state.
+    """The values that this node shows to MySQL clients, such as its version, GTID sets and binlog
+    files, read from the replicated state. Implements `ServerProperties`.
 
-    `receiver` returns the status of the leader's receiver. `version` overrides the source's
-    version. `listening` returns the address for replicas, and `purge` purges files. With
-    `semi_sync` replicas may use it. `until_purge` returns the bytes that can still be written
-    before the file with this first index is purged.
+    `receiver` returns the status of replication from the source. `version` overrides the source's
+    version. `listening` returns the address for replicas, and `purge` purges binlog files.
+    `semi_sync` offers semi-sync to replicas. `until_purge` returns how many bytes can be written
+    before the file that begins at a given Raft log index is purged.
     """
 
     def __init__(
@@ -212,7 +214,9 @@ class ServedProperties(ClusterIdentity):
         """
 
     def with_rising_names(self) -> "ServedProperties":
-        """Return a copy for a connector, which sees file names with ever-increasing numbers."""
+        """Return a copy of these properties for a CDC connector. The copy shows renumbered binlog
+        file names, whose numbers keep increasing even when the source changes.
+        """
         shown = copy(self)
         shown.rising_names = lambda: self._state().rising_names
         return shown
@@ -257,7 +261,9 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def channels(self) -> Mapping[str, "ServedProperties"]:
-        """The properties of all channels that are shown here, by name, this one first."""
+        """The properties of each replication channel that clients of this listener can see, keyed
+        by channel name. This object's own channel comes first.
+        """
         return {self.channel_name: self, **self._others()}
 
     @property
@@ -275,9 +281,10 @@ class ServedProperties(ClusterIdentity):
             return "OFF" if config is not None and config.mode == POSITION_MODE else "ON"
         if source.mode != POSITION_MODE:
             return "ON"
-        # Never report ON here, because ON would promise dumps by GTID set. Each step of the source
-        # towards ON starts a new file, whose transactions reveal the mode before the source is
-        # queried again.
+        # The relay replicates by file and position, so report at most ON_PERMISSIVE: with ON,
+        # replicas would expect GTID auto-positioning to work. Also check the newest binlog file for
+        # GTIDs, because the stored `gtid_mode` may be out of date while the source is being
+        # switched to GTIDs.
         has_gtids = source.gtid_mode == "ON" or self._newest_file_has_gtids()
         return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
 
@@ -311,7 +318,9 @@ class ServedProperties(ClusterIdentity):
         return address.port if address is not None else 0
 
     def gtid_executed(self) -> str:
-        """Return the GTID set of the visible transactions, on one line."""
+        """Return the value of @@gtid_executed on one line: the GTIDs of all complete transactions
+        that the cluster has committed.
+        """
         return str(self._state().executed)
 
     def gtid_binlog_pos(self) -> str:

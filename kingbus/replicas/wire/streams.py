@@ -292,7 +292,9 @@ class _BufferedFileSender(_FileSender):
             await self._stream.send_all(self._piece[: self._count])
 
     def _read(self, *, may_block: bool) -> bool:
-        """Read the next piece, or its beginning. Return False if that would block and must not."""
+        """Read the next chunk of packets from the file into the buffer, possibly only in part.
+        Return False if the data is not in the page cache and `may_block` is false.
+        """
         try:
             self._open(may_block=may_block)
             room = self._piece[: self._left]
@@ -303,7 +305,8 @@ class _BufferedFileSender(_FileSender):
         except OSError as error:
             if may_block:
                 raise StorageError(f"cannot read packets of a segment: {error}") from error
-            # Let a thread retry. This also covers file systems that cannot read without blocking.
+            # The non-blocking read failed, perhaps because the file system does not support such
+            # reads. The caller then repeats the read in a thread, where a real error is raised.
             return False
         return may_block or self._count > 0
 
@@ -342,7 +345,8 @@ class _SendfileSender(_FileSender):
             for at in (*range(self._offset, end, PAGE_CACHE_PROBE_SPACING), end - 1):
                 read_from_page_cache(self._file, _PAGE_CACHE_PROBE_BUFFER, at)
         except OSError:
-            # Use a thread, also if the check is unsupported. The thread reports any real error.
+            # The data is not cached, or the file system cannot tell. Either way the caller sends it
+            # from a thread, where a real read error is raised.
             return False
         return True
 

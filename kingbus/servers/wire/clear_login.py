@@ -42,7 +42,9 @@ _PASSWORD_DEMAND_BY_PLUGIN: Final = {
 
 
 class PasswordWithheldError(SourceRefusedError):
-    """The server asks for the password itself, and no operator has said that it may have it."""
+    """Raised when an unverified server asks for the password itself instead of a challenge
+    response, and no operator has allowed that with `--send-password`.
+    """
 
 
 def password_demand_of_plugin(plugin: str) -> PasswordDemand:

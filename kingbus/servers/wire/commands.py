@@ -122,8 +122,8 @@ def build_dump_command(
 ) -> tuple[int, bytes]:
     """Build the binlog dump command that continues where the relay's binary log ends (`point`).
 
-    With `first_file`, the command is COM_BINLOG_DUMP of that file; see `start_file`. That is
-    allowed only for an empty relay, and is required for an empty relay without GTIDs.
+    With `first_file`, the command is COM_BINLOG_DUMP of that file; see `choose_start_binlog_file`.
+    That is allowed only for an empty relay, and is required for an empty relay without GTIDs.
 
     A dump by position uses COM_BINLOG_DUMP. Past 4 GiB it uses the GTID form with file name,
     position and an *empty* set, so that nothing is skipped. A dump by GTID uses the GTID form

@@ -34,7 +34,7 @@ class CompressedSocket:
 
     @property
     def plain(self) -> socket.socket:
-        """The socket that carries the frames."""
+        """The wrapped socket, over which the compressed frames are sent and received."""
         return self._socket
 
     def sendall(self, data: bytes) -> None:

@@ -65,7 +65,9 @@ class Parts(Protocol):
 
 @dataclass(slots=True)
 class LoginProgress:
-    """How far a login has got, for a caller that does not wait for its end."""
+    """Records whether a login attempt has connected and has received the server's greeting, so that
+    a caller that gives up waiting can tell where the login hung.
+    """
 
     is_connected: bool = False
     is_greeted: bool = False

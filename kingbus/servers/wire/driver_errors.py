@@ -1,4 +1,6 @@
-"""Translates the errors of PyMySQL, sockets and TLS into the errors that the receiver acts on."""
+"""Translates the errors of PyMySQL, sockets and TLS into kingbus's own exceptions, which tell the
+caller whether a server is unreachable, busy or refusing the login.
+"""
 
 import os
 import ssl

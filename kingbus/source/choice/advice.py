@@ -449,7 +449,9 @@ def _check_clock_skew(info: SourceInfo, clock: float) -> Check:
 def _check_variable(
     info: SourceInfo, survey: SourceSurvey, name: str, right: str, problem: str
 ) -> Iterator[Check]:
-    """Check that a variable has the `right` value, unless the server's version lacks it."""
+    """Yield the result of checking one server variable: OK if it has the recommended value `right`,
+    and otherwise a warning with the text `problem`. Yield nothing if the server lacks the variable.
+    """
     value = survey.variables.get(name, "").upper()
     if value == right:
         yield Check(name=name, value=value)

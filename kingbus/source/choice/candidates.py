@@ -41,15 +41,18 @@ _log = log.get_logger("receiver")
 
 CHECK_SECONDS_MAX: Final = 10.0
 CANDIDATE_QUERY_SECONDS_MAX: Final = 8.0
-"""The timeout for asking all candidates, in parallel."""
+"""The timeout for querying all possible failover targets, in parallel, for `kingbus source
+candidates`.
+"""
 SLOW_LOGIN_SECONDS_MAX: Final = 15.0
 """The longest login timeout for an operator's request, however high `connect-timeout` is set. A
 node that forwards the request waits only 20 s for the leader.
 """
 COMPARE_SECONDS_MAX: Final = 3.0
-"""The timeout for comparing histories.
+"""The timeout for comparing a server's transactions with the relay's during an operator's request.
 
-The receiver compares again, and waits longer if the server has to read a large file first.
+The comparison is repeated when replication starts. That one waits longer, in case the server must
+first read a large binlog file.
 """
 LAG_LOOKUP_SECONDS_MAX: Final = 1.5
 """The timeout for finding the time of the first transaction that a candidate lacks."""
@@ -61,8 +64,9 @@ _LAG_LOOKUP_UUIDS_MAX: Final = 8
 
 UNVERIFIED_ADDRESS_CODE: Final = "unnamed"
 PASSWORD_WITHHELD_CODE: Final = "password-withheld"
-"""The code of a candidate that was not checked because logging in would have revealed the password.
-`UNVERIFIED_ADDRESS_CODE` marks a candidate whose address only a replica has reported.
+"""The result code for a failover candidate that was not checked, because the server asked for the
+actual password and is not trusted with it. `UNVERIFIED_ADDRESS_CODE` marks a candidate whose
+address only a replica has reported.
 """
 
 _VERDICT_BY_DECISION_CODE: Final[dict[Code, Verdict]] = {
@@ -77,10 +81,9 @@ _VERDICT_BY_DECISION_CODE: Final[dict[Code, Verdict]] = {
 
 
 class SourceCheckError(KingbusError):
-    """The source cannot be pulled from. Nothing was changed."""
-
-
-# Functions without I/O --------------------------------------------------------------------------
+    """Raised when an operator's request finds that the relay cannot replicate from the given
+    server. The configuration is left unchanged.
+    """
 
 
 def login_timeout_seconds(config: SourceConfig, usual: float) -> float:
@@ -181,12 +184,12 @@ def add_command_hint(found: Judgement, channel: str) -> Judgement:
     return replace(found, hint=f"if it may have the source's password: {command}")
 
 
-# Querying the servers ---------------------------------------------------------------------------
-
-
 class Candidates:
-    """Examines possible sources of one channel for an operator. `refused` is the latest login at a
-    server that answered but could not be pulled from.
+    """Checks, on an operator's request, whether the relay could replicate from given database
+    servers.
+
+    `refused` holds the address and credentials of the last server that answered but was rejected as
+    a source.
     """
 
     def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
@@ -198,8 +201,9 @@ class Candidates:
     async def examine(
         self, login: Login, context: Context, *, waits: bool = True
     ) -> ExaminationResult:
-        """Examine a server for a request that may change the source. If its history differs from
-        the relay's, record that in the log.
+        """Decide whether the relay may replicate from a server that an operator wants to make the
+        source. If the server's transactions have diverged from the relay's, record that in the Raft
+        log.
         """
         examined = await self._inquiry.examine(
             login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits

@@ -8,10 +8,10 @@ from kingbus.state import choice
 
 
 class Code(StrEnum):
-    """The outcome of a decision about a server. `decision.ROWS` has one row for each code, with its
-    meaning.
+    """The reason why the relay does or does not replicate from a database server.
+    `DECISION_TABLE_ROWS` in the module `decision` explains each code.
 
-    When the source changes, the code is stored as the reason for the new choice.
+    When the relay switches to another source, the code is stored as the reason for the switch.
     """
 
     UNREACHABLE = "unreachable"

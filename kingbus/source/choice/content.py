@@ -60,8 +60,9 @@ class Change:
     """When the statement began at the server that ran it first."""
     table: bytes = b""
     form: bytes = b""
-    """Identifies the encoding of the rows. Two changes can be compared byte for byte if their
-    `form` is equal and not empty.
+    """The server's release series, column types and column bitmaps, which together determine how
+    the rows are encoded. Two changes can be compared byte for byte only if this value is equal and
+    not empty.
     """
     data: bytes = b""
 
@@ -149,7 +150,9 @@ class SampleReader:
         )
 
     def take(self, event: bytes) -> bool:
-        """Add the next event, or its beginning. Returns whether more are needed."""
+        """Add the transaction's next binlog event, which may be truncated, to the sample. Return
+        True if the sample needs more events.
+        """
         type_, time = event[4], int.from_bytes(event[:4], "little")
         try:
             if type_ == EventType.QUERY:
@@ -164,8 +167,9 @@ class SampleReader:
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
         except (IndexError, KeyError, MalformedEventError):
-            # Mark the transaction as not comparable. The relay passes events on unchanged, so an
-            # unreadable event must not stop it.
+            # If an event cannot be parsed, mark the transaction as not comparable instead of
+            # raising. The relay forwards events unchanged, so a parse error here must not stop
+            # replication.
             self._changes.append(Change(kind=_UNREADABLE, time=0))
             return False
         self._room -= min(len(event), COMPARED_BYTES_MAX // 8)
@@ -269,7 +273,8 @@ def matches_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
     if (committed := TransactionSample(event=known.event).committed) and found.committed:
         return committed == found.committed
     theirs = compute_fingerprint(found)
-    # Rows that were logged in another encoding can be recognized only by their time.
+    # If the two servers encoded the rows differently, the row hashes cannot be compared, so an
+    # equal statement time counts as a match.
     return theirs.time == known.time > 0 and (
         theirs.form != known.form or theirs.data == known.data
     )

@@ -51,8 +51,8 @@ from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.texts import instance_seed_command, quote_shell_word, without_backticks
 
 Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
-"""What the receiver does about a server. The cause of `wait` may end by itself, whereas `stop`
-needs an operator.
+"""What the relay does about a database server: `continue` replicating from it, `change` the source
+to it, `wait` for a condition that may clear by itself, or `stop` until an operator acts.
 """
 
 Health: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
@@ -70,16 +70,19 @@ DIVERGENCE_PROBLEM_CODES: Final = {
         *(Code.ERRANT, Code.STRAY, Code.ABANDONED, Code.UNPROVEN),
     )
 } | dict.fromkeys((Code.LOST, Code.DIFFERS, Code.ON_RECORD), HISTORY_DIFFERS_PROBLEM_CODE)
-"""Maps each decision code that means diverged histories to its problem code in `health.table`.
+"""Maps each decision code that means that a server's transactions have diverged from the relay's to
+the problem code shown by `kingbus status` (see `health.table`).
 
-`lost` and `differs` share the code of `on-record`, which they become a moment later. `elsewhere` is
-missing because it only refuses a command.
+`lost` and `differs` share the code of `on-record`, because they turn into `on-record` once the
+divergence is stored. `elsewhere` is absent because it only makes a failover command fail.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredState:
-    """The relay's stored state on which a decision about a server is based."""
+    """The relay's side of the decision whether to replicate from a server: the source
+    configuration, the current source, and the GTIDs that the relay has received.
+    """
 
     config: SourceConfig
     choice: SourceChoice
@@ -138,18 +141,18 @@ class Proof:
     errant: GtidSet = field(default_factory=GtidSet)
     """Transactions that the relay lacks, and that the server has before the relay's last one."""
     abandoned: str = ""
-    """The GTID of a transaction that this server still has, although a source lost it and wrote
-    another under that GTID.
+    """The GTID of a transaction that a source lost and then reused for another transaction, if this
+    server still has the old, lost transaction. Otherwise empty.
     """
     refusal: str = ""
     """Why the server did not send a transaction that it has."""
     has_applied: bool = False
-    """Whether the server has the transactions that a recovery is recorded to have left out, which
-    means that it was restored again since.
+    """Whether the server now has the transactions that a point-in-time recovery of this server
+    skipped. If so, the server has been restored again since that recovery.
     """
     is_back: bool = False
-    """Whether the server has regained, unchanged, all transactions that it is recorded to have
-    lost.
+    """Whether the server once lost transactions that the relay had received, and now has all of
+    them again with the same content.
     """
 
     @property
@@ -188,14 +191,16 @@ class OldSourceReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """Why a server is being examined, and what is known about the other servers at that time."""
+    """The circumstances in which the relay decides whether to replicate from a server: who asked,
+    the health of the current source, and the state of the other servers.
+    """
 
     health: Health = "working"
     is_failover: bool = False
     """Whether an operator has named this server as the target of a failover."""
     is_operator: bool = False
-    """Whether an operator made the request. Only then can a recorded difference of histories be
-    cleared.
+    """Whether an operator's command, rather than a background poll, asked for the decision. Only an
+    operator's command can clear the record that a server has diverged from the relay.
     """
     resumes: bool = False
     """Whether replication will resume in the relay's last binlog file. The dump then compares the
@@ -210,8 +215,8 @@ class Context:
     transactions.
     """
     has_committed: GtidSet = field(default_factory=GtidSet)
-    """The transactions that the server has written since the monitor began to watch it, except
-    those of the last seconds.
+    """The transactions that the server itself has committed since the relay began to poll it. Those
+    of the last few seconds are excluded, because they may still be on their way to the relay.
     """
     former: OldSourceReport | None = None
     others: tuple[SourceInfo, ...] = ()
@@ -238,7 +243,9 @@ class Decision:
     the Raft log, if any.
     """
     problem: str = ""
-    """For a refused login or diverged histories, the problem code in `health.table`."""
+    """The code under which `kingbus status` reports this decision as a problem (see
+    `health.table`). It is set only for a refused login or for diverged transactions.
+    """
 
     @property
     def hint(self) -> str:
@@ -358,7 +365,9 @@ def looks_like_primary(info: SourceInfo, *, is_attached: bool) -> bool:
 
 
 def awaits_promotion(choice: SourceChoice) -> bool:
-    """Return whether an operator has failed over to a server that has not become writable yet."""
+    """Return whether the current source is a replica that an operator named in `kingbus source
+    failover`, and that has not been made writable yet.
+    """
     return choice.is_replica and choice.reason == REASON_FAILOVER
 
 
@@ -424,8 +433,8 @@ class _ServerCase:
             and self.choice.reason in {REASON_NAMED_BY_OPERATOR, REASON_FAILOVER}
         )
         self.needs_claim = not (self.is_chosen or context.is_failover)
-        """Whether the server is neither the current source nor named by an operator. Such a server
-        may take over only for a reason that `claim` finds.
+        """Whether the server is neither the current source nor an operator's failover target. Such
+        a server may become the source only if `claim` gives a reason, such as a detected promotion.
         """
         self.retired = next(
             (old for old in self.choice.retired if old.server_uuid == self.uuid), None
@@ -444,8 +453,8 @@ class _ServerCase:
 
     @cached_property
     def is_past(self) -> bool:
-        """Whether the server has reached the relay's position, and lacks only earlier
-        transactions.
+        """Whether the server already has the relay's latest transactions and lacks only earlier
+        ones, which replication will therefore never deliver.
         """
         return self.sets.is_past(self.lacks, self.needed, self.known.source, self.known.position)
 
@@ -459,7 +468,9 @@ class _ServerCase:
 
     @cached_property
     def written(self) -> GtidSet:
-        """The transactions that the server has written itself and that the relay lacks."""
+        """The transactions that originated on the examined server and that the relay has not
+        received, except errant transactions that an operator has accepted.
+        """
         if not self.has_sets:
             return GtidSet()
         had = self.known.executed.union(self.known.before_start)
@@ -509,13 +520,15 @@ class _ServerCase:
 
     @cached_property
     def claim(self) -> str:
-        """The reason for which the server may replace the source although no operator has named it,
-        or "" if it may not.
+        """The reason why the relay may switch to this server without an operator, or "" if it may
+        not. The server is either equivalent to the source, or now answers at the source's address,
+        or has been promoted.
         """
         health, is_working = self.context.health, self.context.health == "working"
         if self.is_at_address:
-            # The source's address leads to this server now, so applications reach it too. A replica
-            # that stood in behind a proxy gives way to the primary.
+            # A different server now answers at the source's address, so applications write there
+            # too. Switch to it if the old source is not working, or if the relay was using a
+            # replica behind a proxy and this server is the primary.
             is_due = not is_working or (self.choice.is_replica and self.is_promoted)
             if self.report.is_attached or not (
                 is_due or (self.context.is_stalled and self.is_equivalent_to_source)
@@ -523,8 +536,8 @@ class _ServerCase:
                 return ""
             return REASON_EQUIVALENT_PEER if self.is_equivalent_to_source else REASON_ADDRESS_MOVED
         if self.uuid == self.choice.server_uuid and not self.context.is_stalled:
-            # Another address of the same source helps only if the current address no longer leads
-            # there.
+            # This is the current source under another address. Switch to that address only if the
+            # source can no longer be reached at its current address.
             is_needed = not (
                 is_working or self.context.resumes or get_unfinished_promotion(self.choice)
             )
@@ -535,11 +548,12 @@ class _ServerCase:
         if is_working or not self.is_promoted or not self._may_become_source_again():
             return ""
         if health == "demoted" and self.lacks:
-            # Accept the new primary although it lacks transactions, because the demoted source is
-            # ahead and may pass on the new primary's writes.
+            # Accept the newly promoted server although it lacks transactions. The old source, now a
+            # replica, has more transactions and may forward the new primary's writes to the relay.
             return REASON_PROMOTED
-        # Require evidence of a promotion, because a writable standby whose replication is stopped
-        # looks like a promoted server until somebody writes.
+        # Unless the old source is lost, require proof that this server takes writes. A writable
+        # standby whose replication was merely stopped would otherwise be mistaken for a new
+        # primary.
         is_lost = health == "lost" and not awaits_promotion(self.choice)
         return REASON_PROMOTED if self.written or self.is_upstream_of_source or is_lost else ""
 
@@ -561,13 +575,14 @@ class _ServerCase:
         if self.retired is None:
             return True
         if self.choice.reason != REASON_FAILOVER and self.context.health == "demoted":
-            # Allow the former source to return, because its successor has become a replica again.
+            # This server was the source earlier. Let it become the source again, because the server
+            # that replaced it has turned back into a replica.
             return True
         shared = self.known.executed.intersect(self.info.gtid_executed)
         has_followed = count_gtids_of_other_servers(self.uuid, shared) > self.retired.of_others
         if has_followed and self.context.health == "demoted":
-            # Allow the former source to return. A later rule reports any transactions that it
-            # lacks.
+            # Let this former source become the source again, because it has replicated from its
+            # successor since. If it lacks transactions, a later decision rule reports them.
             return True
         return has_followed and not self.lacks
 
@@ -586,8 +601,8 @@ class _ServerCase:
             former.info.replication != "running" and self.context.is_stalled
         )
         if may_get_them and not (former.is_attached or is_unfed):
-            # Report nothing, because the source replicates from this server and will pass its
-            # transactions on.
+            # No transactions are stranded here: the current source replicates from this server, so
+            # they will reach the relay through the source.
             return GtidSet()
         return self.written.subtract(former.info.gtid_executed)
 
@@ -607,7 +622,8 @@ class _ServerCase:
         return f"kingbus source failover --to {quote_shell_word(self.address)}"
 
 
-# Rules on whether the server can be pulled from at all ------------------------------------------
+# The following rules check whether the relay can replicate from the server at all, for example
+# whether the server writes a binary log.
 
 
 def _check_blocking_settings(case: _ServerCase) -> RuleResult | None:
@@ -644,7 +660,8 @@ def _check_position_mode_server(case: _ServerCase) -> RuleResult | None:
     )
 
 
-# Rules on whether the server may be the source --------------------------------------------------
+# The following rules check whether the server's role allows it to be the source. For example, a
+# replica of the relay cannot be the source.
 
 
 def _check_replication_loop(case: _ServerCase) -> RuleResult | None:
@@ -702,8 +719,9 @@ def _check_unreplicated_commits(case: _ServerCase) -> RuleResult | None:
 def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
     key = derive_server_identity(case.sets.replica_uuid, case.info.server_id)
     user = get_table_filter_user(case.choice, key)
-    # Never refuse the current source here, because a filtered client that claims the source's
-    # server id must not stop replication.
+    # Servers that replicated only some tables may not become the source. Exempt the current source,
+    # so that a table-filtered client that falsely uses the source's server id cannot stop
+    # replication.
     if not user or is_current_source(case.info, case.known.source):
         return None
     return RuleResult(
@@ -753,7 +771,7 @@ def _check_unpromoted_standby(case: _ServerCase) -> RuleResult | None:
     return RuleResult(f"{case.address} is a standby; it can be used once it is promoted")
 
 
-# Rules on whether the server's history matches the relay's --------------------------------------
+# The following rules check whether the server has the same transactions as the relay.
 
 
 def _ruling_for_difference(differs: HistoryDiffers) -> RuleResult:
@@ -799,8 +817,8 @@ def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
         return None
     is_open = case.info.replication == "unseen" and not (case.written or case.is_past)
     if is_open and case.context.is_failover:
-        # Do not refuse yet, because the server's replication may only be stopped, and the operator
-        # may wait for it to catch up.
+        # Do not reject the failover target yet. The relay's user cannot see its replica status, so
+        # its replication may merely be stopped, and the operator may wait for it to catch up.
         return None
     if case.is_past:
         way = "has all that came later, so it will not get them. Choose another server."
@@ -943,7 +961,8 @@ def _check_comparison_refused(case: _ServerCase) -> RuleResult | None:
     )
 
 
-# Rules on whether a change of source would lose transactions ------------------------------------
+# The following rules check whether switching to the server would lose transactions that only the
+# old source or another replica has.
 
 
 def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
@@ -981,8 +1000,8 @@ def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
     if not case.has_sets or case.shares_gtids_with_source or case.known.source is None:
         return None
     if case.context.former is not None and case.context.former.info is not None:
-        # Skip the other candidates, because the old source answers and has all its own
-        # transactions.
+        # There is no need to check whether another replica has more of the old source's
+        # transactions, because the old source still answers and has all of them itself.
         return None
     for other in case.context.others:
         if left := select_gtids_written_by(

@@ -34,9 +34,11 @@ SpareConnectionGetter: TypeAlias = Callable[[], Awaitable[SourceConnection | Non
 
 
 class SpareConnectionFallback:
-    """Opens a connection to the source by racing a new login against a spare connection.
+    """Gets a connection to the source by trying a new login and, if that fails or hangs, a spare
+    connection that was opened in advance.
 
-    The callback `ask` queries a connection's server, and closes the connection if that fails.
+    The callback `ask` queries the server's identity and settings on a connection, and closes the
+    connection if that fails.
     """
 
     def __init__(
@@ -50,8 +52,8 @@ class SpareConnectionFallback:
         self._take_spare = take_spare
         self._ask = ask
         self.is_short = False
-        """Whether connections to the source are scarce: a spare connection was used, or the source
-        was full.
+        """Whether the source seems short of free connections, because it reported "Too many
+        connections" or a spare connection had to be used.
         """
 
     async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:

@@ -31,7 +31,9 @@ from kingbus.texts import (
 )
 
 CAUGHT_UP_LAG_SECONDS: Final = 2
-"""A replica that lags no more than this has caught up."""
+"""The largest replication lag at which a replica still counts as caught up, and so as ready for
+promotion.
+"""
 
 Verdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
 """A server's fitness for promotion.
@@ -95,9 +97,8 @@ class Judgement:
     missing: int = 0
     missing_set: GtidSet = field(default_factory=GtidSet)
     extra_set: GtidSet = field(default_factory=GtidSet)
-    """The transactions that only the server has. `missing_set` has those that only the relay has.
-
-    Both sets are filled only on the leader.
+    """The transactions that the server has and the relay lacks; `missing_set` is the reverse. Both
+    sets are filled only on the Raft leader, which runs the comparison.
     """
     seconds_behind: int | None = None
     priority: int = PRIORITY_DEFAULT
@@ -130,12 +131,12 @@ def judge(
     ours: frozenset[str],
     waived: Collection[Flaw] = (),
 ) -> Judgement:
-    """Judge a server's fitness for promotion from its recorded entry, its observed state, and the
-    relay's comparison of histories.
+    """Decide whether a database server could be promoted to be the source, and if not, why.
 
-    `facts` is None if the state is unknown or stale. `ours` are the addresses and identities of the
-    relay and its sources; channels to other servers carry unrelated data. A running promotion
-    passes the flaws that it repairs as `waived`.
+    `entry` is the cluster's record of the server. `facts` is its observed state, or None if that is
+    unknown or stale. `decision` is the result of comparing its transactions with the relay's.
+    `ours` are the addresses and identities of the relay and its sources; replication channels from
+    other servers are ignored. `waived` are the obstacles that a running promotion repairs itself.
     """
     address = next(each.address for each in (entry, facts, decision) if each is not None)
     found = replace(decision or Judgement(verdict="unchecked"), address=address)
@@ -166,7 +167,8 @@ def judge(
     if facts is None or decision is None or decision.server_uuid.lower() not in {"", facts.uuid}:
         reason = f"{address} has not been checked yet"
         return replace(found, verdict="unchecked", code=Flaw.UNSEEN.value, reason=reason, hint="")
-    # The relay's comparison may be minutes old, so take the lag from the server's observed state.
+    # Take the replication lag from the server's replica status, because the comparison of its GTIDs
+    # with the relay's may be minutes old.
     is_fed = any(link.receives == "Yes" for link in links)
     lag = min((link.seconds_behind for link in links if link.applies), default=None)
     if not is_fed:
@@ -251,7 +253,8 @@ def named(filters: Mapping[str, str]) -> str:
     return escape_and_truncate(", ".join(f"{name}={value}" for name, value in filters.items()), 300)
 
 
-# The obstacles to a promotion, the lasting ones first -------------------------------------------
+# The following functions list the reasons why a server cannot be promoted, with permanent reasons
+# before temporary ones.
 
 
 def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
@@ -285,7 +288,10 @@ def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obs
 
 
 def rebuild_command(entry: Instance) -> str:
-    """Return the command that replaces a server's data. MariaDB needs a program that copies."""
+    """Return the `kingbus instance seed` command that replaces a server's data with a fresh copy.
+    For MariaDB, which has no clone plugin, the command includes `--with COMMAND` for an external
+    copy program.
+    """
     is_mariadb = entry.identity.startswith("mariadb")
     return instance_seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
 
@@ -383,7 +389,8 @@ def _list_replication_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) ->
     if not links:
         reason = f"{address} replicates neither from the relay nor from the source"
         yield Obstacle(Flaw.STOPPED, reason, instance_add_command(address))
-    # A channel that reconnects counts as running: its node or the source may have just died.
+    # Count a replication channel whose I/O thread is reconnecting as running, because the relay
+    # node or source that it was connected to may have just died.
     is_running = any(e.applies and e.receives != "No" and not e.is_login_refused for e in links)
     for link in links:
         if is_running and not link.apply_error:

@@ -21,7 +21,9 @@ HISTORY_DIFFERS_PROBLEM_CODE: Final = "history-differs"
 
 
 class Difference(StrEnum):
-    """How a server's history differs. The values are stored, as `HistoryDiffers.kind`."""
+    """The way in which a database server's transactions differ from the relay's, for example lost
+    or replaced. The values are stored in the Raft log as `HistoryDiffers.kind`.
+    """
 
     LOST = "lost"
     PASSED = "passed"
@@ -37,13 +39,16 @@ _DIVERGENCE_MESSAGES: Final = {
     Difference.EMPTIED: "has empty transactions in place of some that the relay has: {}",
     Difference.WITHOUT_GTIDS: "has written transactions without GTIDs, which replicas cannot get",
 }
-"""The message for each kind of difference. The wording must stay, because a leader of log version
-11 or before tells the kinds apart by it.
+"""The message for each way in which a server's transactions can differ from the relay's. Do not
+change the wording: nodes with Raft log version 11 or older parse these texts to tell the kinds
+apart.
 """
 
 
 class HistoryDiffersError(MissingTransactionsError):
-    """The source's history differs from what the relay stored of it; an operator has to decide."""
+    """Raised when the source has lost or replaced transactions that the relay has already stored.
+    Replication stays stopped until an operator decides how to continue.
+    """
 
     def __init__(self, differs: HistoryDiffers) -> None:
         super().__init__(
@@ -53,8 +58,9 @@ class HistoryDiffersError(MissingTransactionsError):
 
 
 def get_divergence_kind(differs: HistoryDiffers) -> str:
-    """Return the record's kind: a `Difference`, or a kind from a later version. For older records
-    without a kind, derive it from the reason.
+    """Return the kind of a recorded divergence between a server and the relay: a `Difference`
+    value, or an unknown value written by a newer kingbus. Old records have no kind, so it is
+    derived from their message.
     """
     return differs.kind or derive_divergence_kind(differs.reason)
 
@@ -101,16 +107,17 @@ def divergence_to_problem(differs: HistoryDiffers) -> Problem:
 
 
 def only_lacks_transactions(differs: HistoryDiffers) -> bool:
-    """Return whether the server merely lacks the recorded transactions, and has no other
-    transactions under their GTIDs.
+    """Return whether a diverged server only missed transactions that another server wrote, so that
+    an operator can give them up. The result is False if the server lost its own transactions or has
+    different ones under the same GTIDs.
     """
     lacks = get_divergence_kind(differs) in {Difference.PASSED, Difference.EMPTIED}
     return lacks and not select_gtids_written_by(differs.source_uuid, decode_lost_gtids(differs))
 
 
 def decode_lost_gtids(differs: HistoryDiffers) -> GtidSet:
-    """Return the GTIDs of the transactions that the record says were lost. The set is empty if they
-    had no GTIDs.
+    """Return the GTIDs about which a database server and the relay disagree, from the stored record
+    of their divergence. The set is empty if the transactions had no GTIDs.
     """
     return GtidSet.decode(differs.lost) if differs.lost else GtidSet()
 
@@ -140,8 +147,8 @@ def build_lost_gtids_record(
 
 
 def boundary_gtids(lost: GtidSet) -> list[Gtid]:
-    """Select the transactions to compare for a lost set: the first and last of each range, and the
-    transaction before each range.
+    """Select the GTIDs whose content is compared to check whether a server has the transactions in
+    `lost`: the first and last GTID of each interval, and the GTID just before each interval.
     """
     found = []
     for uuid, tag, first, last in lost.runs():

@@ -205,11 +205,13 @@ class Inquiry:
         connect: Connect,
         attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
     ) -> None:
-        """Store the collaborators.
+        """Create the object that connects to database servers and decides whether the relay may
+        replicate from them.
 
-        `secret` returns the cluster key once this node has it. `attached` returns the UUIDs of the
-        cluster's replicas, and `attached_now` does the same after asking the members. `connect`
-        opens a connection to a source.
+        `secret` returns the cluster key, which decrypts the stored password, or None until this
+        node has it. `attached` returns the cached UUIDs of the replicas connected to the cluster,
+        and `attached_now` asks all nodes for a fresh list. `connect` opens a connection to a
+        server.
         """
         self.binlog_size = 0
         self.comparing = 0
@@ -236,11 +238,13 @@ class Inquiry:
         if size.isdecimal():
             self.binlog_size = int(size)
 
-    # -- what is stored -----------------------------------------------------------------------
+    # The following methods read the relay's own state, such as its GTID sets and the stored
+    # password, without contacting a server.
 
     def needed(self) -> GtidSet:
-        """Return the GTIDs that a source must have: the relay's executed set, without the
-        transactions that were given up.
+        """Return the GTIDs that a server must have to become the source: everything that the relay
+        has received, except the transactions that an operator has abandoned with `kingbus source
+        give-up`.
         """
         state = self._relay.state
         giving_up = (
@@ -320,8 +324,8 @@ class Inquiry:
         """
         stored = self._relay.state.source_config
         if stored is not None and stored.user == config.user:
-            # Use the stored configuration, because the password may have changed since the session
-            # began.
+            # Use the password from the currently stored source configuration, because an operator
+            # may have changed it since `config` was read.
             config = stored
         if not config.HasField("password"):
             return Secret("")
@@ -333,7 +337,8 @@ class Inquiry:
         except SecretError as error:
             raise SourceUnfitError(f"the stored password cannot be read: {error}") from error
 
-    # -- connections --------------------------------------------------------------------------
+    # The following methods open connections to database servers, and query their identity and
+    # settings.
 
     async def connect(self, login: Login) -> SourceConnection:
         """Open a connection and log in. The caller must close the connection."""
@@ -405,8 +410,9 @@ class Inquiry:
     async def ask(self, login: Login, connection: SourceConnection) -> ConnectionWithInfo:
         """Ask the server about itself. Closes the connection if that fails."""
         try:
-            # Use a random UUID, because a dump with the relay's UUID would end the receiver's own
-            # dump.
+            # Announce a random replica UUID on this connection. MySQL allows one binlog dump per
+            # UUID, so a comparison dump under the relay's real UUID would end the relay's running
+            # replication.
             info = await connection.ask(
                 replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS
             )
@@ -425,9 +431,11 @@ class Inquiry:
         )
 
     async def reach(self, login: Login, info: SourceInfo) -> tuple[SourceConnection, SourceInfo]:
-        """Connect to the very server that `info` describes, and return its present info too.
+        """Open another connection to the server that `info` describes, and return it with the
+        server's current info.
 
-        Raises SourceUnreachableError if the address only leads to others.
+        A load balancer may route the address to other servers, so this tries up to `REACH_TRIES`
+        times, and then raises SourceUnreachableError.
         """
         for _ in range(REACH_TRIES):
             connection, now = await self.open(login)
@@ -442,12 +450,15 @@ class Inquiry:
             await _register_temporarily(connection)
 
     async def info(self, login: Login) -> SourceInfo:
-        """Ask a server about itself, and disconnect."""
+        """Log in at a database server, return its identity, settings and GTID sets, and
+        disconnect.
+        """
         connection, info = await self.open(login)
         connection.close()
         return info
 
-    # -- deciding -----------------------------------------------------------------------------
+    # The following methods examine a database server, and decide whether the relay may replicate
+    # from it.
 
     async def examine(
         self,
@@ -555,8 +566,11 @@ class Inquiry:
                 connection.close()
 
     def _may_catch_up(self, found: ExaminationResult, context: Context) -> bool:
-        """Return whether the server lacks transactions and should be queried again shortly, even if
-        a pending comparison hides that in the decision.
+        """Return whether the server lacks some of the relay's transactions, so that it should be
+        queried again after a short pause.
+
+        If the decision is only that transactions must still be compared, check what the decision
+        would be after a successful comparison.
         """
         if found.decision.code == Code.UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
@@ -591,8 +605,9 @@ class Inquiry:
             return True
         if server_gtid_sets(info).find_own_unrelayed_gtids(self._relay.state.executed):
             return False
-        # The server may just have been promoted, and the relay may have all that it wrote since. So
-        # ask the members for a fresh list.
+        # The cached list says that this server is a replica of the relay, but the server is
+        # writable and may have just been promoted. So ask all nodes for a fresh list of their
+        # replicas.
         if self._attached_now is not None:
             with trio.move_on_after(REPLICA_LIST_WAIT_SECONDS_MAX):
                 return uuid in map(str.lower, await self._attached_now())

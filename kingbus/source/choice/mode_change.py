@@ -1,10 +1,10 @@
-"""Decides whether a relay that already holds files may change its mode. The only allowed change is
-from positions to GTIDs.
+"""Decides whether a relay that already has binlog files may switch from replication by file
+position to replication by GTID. The reverse switch is never allowed.
 
-Each change of `gtid_mode` starts a new file. So the file that a source with `gtid_mode=ON` is
-writing has only transactions with GTIDs. Once the relay has one of those transactions, its GTID
-stands for everything before it: see `state.by_position`. `session_plan.mode_change_problem` checks
-the log; this module checks the source and the members.
+A change of `gtid_mode` starts a new binlog file, so the newest file of a source with `gtid_mode=ON`
+has only transactions with GTIDs. Once the relay has one of those transactions, its GTID also stands
+for all earlier transactions; see `state.by_position`. `session_plan.mode_change_problem` checks the
+relay's files; this module checks the source and the nodes' versions.
 """
 
 from typing import Final, Protocol
@@ -61,10 +61,11 @@ async def check_switch_to_gtid_mode(
 def settings_for_new_session(
     state: RelayState, config: SourceConfig, *, lowest_version: int
 ) -> dict[str, str]:
-    """Return the settings with which a new session records the part of the log that was received by
-    file and position.
+    """Return the settings to store with a new replication session. When the relay switches from
+    file positions to GTIDs, they record the GTIDs that it had received by position.
 
-    Raises SourceUnfitError if a member runs a version that would not keep them.
+    Raises SourceUnfitError for such a switch if any node runs a version too old to keep these
+    settings.
     """
     if not changes_replication_mode(state, config):
         return inherited_settings(state.source)

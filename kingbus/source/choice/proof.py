@@ -44,8 +44,8 @@ from kingbus.state.choice import left_out_at, select_gtids_written_by
 from kingbus.state.gaps import purged_before_first_file
 
 SEARCH_SECONDS_MAX: Final = 20.0
-"""The time limit for finding all differing transactions once one difference is certain. After that,
-the message names fewer of them.
+"""After one transaction was found to differ between a server and the relay, the time limit for
+finding the others that differ. If it runs out, the error message lists only those found so far.
 """
 TRANSACTION_FETCH_ATTEMPTS: Final = 2
 """How often a server is asked for a transaction that it does not send.
@@ -53,8 +53,8 @@ TRANSACTION_FETCH_ATTEMPTS: Final = 2
 A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
 """
 EMPTY_TRANSACTIONS_MAX: Final = 16
-"""The most heartbeat transactions to skip, in the search for a comparable transaction, if the
-server has them as empty transactions.
+"""When a server's latest transactions are compared with the relay's, heartbeat transactions that
+the server logged as empty prove nothing and are skipped. This is the most that are skipped.
 """
 
 ServerReconnector: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
@@ -98,8 +98,8 @@ class HistoryComparer:
         self._server_id = server_id
         self._left_out = left_out_at(known.choice, info.server_uuid)
         self.proof: Proof | None = None
-        """The result that is certain so far, for a caller that cannot wait until the comparison has
-        finished.
+        """The result of the transaction comparison as far as it is certain, or None. A caller that
+        cancels `run` on a timeout can still use this value.
         """
 
     async def run(self, is_short_of_connections: Callable[[], bool]) -> None:
@@ -122,8 +122,9 @@ class HistoryComparer:
             self.proof = Proof()
             return
         found = await self._compare_last_transaction()
-        # A replica of a source that was restored to an older state may have the first of that
-        # source's new transactions, and later ones from the relay. So compare those GTIDs too.
+        # Also compare the GTIDs about which any server is recorded to disagree with the relay. If a
+        # source was restored from a backup and reused GTIDs, its replica may have the first reused
+        # GTIDs from that source and the later ones from the relay.
         rewritten = [
             gtid
             for differs in known.differing.values()
@@ -139,8 +140,9 @@ class HistoryComparer:
             stored = await find_stored_transaction(self._relay, *gtid)
             if stored is not None and self._is_comparable(stored[0]) and gtid != found.compared:
                 shown = await self._fetch_from_server(stored[0])
-                # A former source that was rebuilt still lists its old GTIDs, but cannot send those
-                # transactions.
+                # If the server cannot send this transaction, keep the earlier successful
+                # comparison. A former source that was rebuilt still lists its old GTIDs, but no
+                # longer has them in its binary log.
                 if shown.sample is not None or found.compared is None:
                     found = await self._compare_transaction(stored, shown)
         if not found.has_fault and not is_current_source(info, known.source):
@@ -211,13 +213,14 @@ class HistoryComparer:
         return stack
 
     def _is_comparable(self, stored: TransactionSample) -> bool:
-        """Return whether the server must have the same transaction as the relay's `stored`, and can
-        still send it.
+        """Return whether the relay's transaction `stored` can be compared with the server's copy:
+        it is not empty, the server is required to have it, and it is still in the server's binary
+        log.
         """
         gtid, state = stored.gtid, self._relay.state
         if state.accepted_gap and not state.gap_keeps_files:
-            # Skip the comparison, because an operator has chosen the source's history over the
-            # relay's files.
+            # An operator has run `kingbus source accept-gap` to drop the relay's binlog files in
+            # favor of the source's history, so those files are no basis for a comparison.
             return False
         is_needed = self._known.needed.contains_gtid(*gtid) and not self._left_out.contains_gtid(
             *gtid
@@ -241,8 +244,9 @@ class HistoryComparer:
                 break
             shown = await self._fetch_from_server(stored[0], also=suspects)
             self.proof = None
-            # Look for errant transactions only before a real transaction. An empty one was injected
-            # later, so what precedes it need not be errant.
+            # Transactions that precede the relay's last transaction in the server's binary log, and
+            # that the relay lacks, are errant. This does not hold if the server's copy is an empty
+            # transaction, which may have been injected at any later time.
             is_in_place = shown.sample is not None and not shown.sample.is_empty
             if is_in_place and (errant := self._select_errant_gtids(shown, suspects)):
                 return Proof(errant=errant)
@@ -252,16 +256,17 @@ class HistoryComparer:
         return Proof()
 
     def _select_errant_gtids(self, shown: FetchedTransaction, suspects: GtidSet) -> GtidSet:
-        """Return those of the `suspects` that the server has logged before the relay's last
-        transaction.
+        """Return the GTIDs in `suspects` that are errant transactions, because they precede the
+        fetched transaction `shown` in the server's binary log although the relay never received
+        them.
         """
         return self._sets.select_errant_gtids(shown.before, suspects, self._known.executed)
 
     async def _compare_transaction(
         self, stored: StoredTransaction, shown: FetchedTransaction
     ) -> Proof:
-        """Compare one transaction and return the result. If it differs, the result includes the
-        preceding transactions that differ too.
+        """Compare the relay's transaction `stored` with the server's copy `shown`. If they differ,
+        also search for the earlier transactions that differ, and include their GTIDs in the result.
         """
         sample = stored[0]
         if shown.sample is None:
@@ -286,7 +291,9 @@ class HistoryComparer:
         self.proof = Proof(replaced=gtids.intersect(self._known.needed), is_emptied=is_emptied)
 
     async def _bisect_first_differing_gtid(self, uuid: bytes, tag: str, last: int) -> None:
-        """Search by bisection for the first transaction that the server has replaced."""
+        """Transaction number `last` of this UUID differs between the server and the relay. Find the
+        first number that differs by binary search, and record the whole range in `proof`.
+        """
         same, first = 0, last
         while first - same > 1:
             middle = (same + first) // 2
@@ -298,8 +305,8 @@ class HistoryComparer:
                 self._record_differing_gtids(uuid, tag, first, last, is_emptied=other.is_empty)
 
     async def _find_rewritten_transactions(self, lost: GtidSet) -> None:
-        """Find the transactions that the server has rewritten under the numbers just before the
-        `lost` transactions.
+        """Check whether a server that has lost the transactions `lost` has also reused the GTIDs
+        just before them for new transactions, and record such GTIDs in `proof`.
         """
         firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
         for (uuid, tag), first in firsts.items():
@@ -330,7 +337,8 @@ class HistoryComparer:
         for gtid in boundary_gtids(lost):
             stored = await find_stored_transaction(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
-                # Skip this GTID, which lies before the first transaction that ever existed.
+                # The relay never had this GTID, which only precedes an interval of lost
+                # transactions, so there is nothing to compare.
                 continue
             if stored is None or not self._sets.has_gtid_in_binlog(gtid):
                 return False
@@ -376,7 +384,8 @@ class HistoryComparer:
             finally:
                 connection.close()
                 if errant := self._select_errant_gtids(shown, also):
-                    # Store errant transactions at once, so that the result survives a timeout.
+                    # Save the errant GTIDs found so far in `proof`, so that the caller still gets
+                    # them if its timeout cancels this binlog dump.
                     self.proof = Proof(errant=errant)
             if shown.sample is not None:
                 break

@@ -1,4 +1,6 @@
-"""Explains why a guard promotes one candidate and none of the others. Pure."""
+"""Builds the sentences that explain why the automatic failover process (`kingbus guard`) promoted
+one replica and not the others. This module does no I/O.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -11,18 +13,19 @@ EXPLAINED_SERVERS_MAX: Final = 16
 further servers share one sentence.
 """
 REASON_CHARACTERS_MAX: Final = 400
-"""The maximum length of one sentence. The API's `ExplainChoice` has the same limit, and the limit
-`EXPLAINED_SERVERS_MAX`.
+"""The maximum length of one sentence that explains why a replica was or was not promoted. The admin
+API's `ExplainChoice` enforces this limit and `EXPLAINED_SERVERS_MAX` too.
 """
 
 
 def explain_candidate_choice(
     chosen: str, judgements: Iterable[Judgement], excluded: Mapping[str, str]
 ) -> list[str]:
-    """Return a sentence about the chosen candidate, and then one for each other server.
+    """Explain an automatic failover: return one sentence on why the replica at the address `chosen`
+    is promoted, and one for each other server on why it is not.
 
-    `judgements` are those of all servers but the source. `excluded` has, by address, the guard's
-    own reasons against servers, which no judgement shows.
+    `judgements` are the promotion assessments of all servers except the source. `excluded` maps
+    addresses to further reasons for which the failover guard has ruled those servers out.
     """
     found = rank_for_failover(judgements)
     winner = next((each for each in found if each.address == chosen), None)

@@ -74,8 +74,9 @@ def derive_source_choice(
         keeps_role = decision.code == Code.PEER and is_member and bool(choice.server_uuid)
         found.is_replica = choice.is_replica if keeps_role else is_replica
         if decision.code == Code.PEER and uuid == choice.server_uuid:
-            # Only the source's address changes. A demoted primary must not count as a replica that
-            # the operator chose as the source.
+            # This is the same server under a new address, so keep its recorded role. Otherwise a
+            # primary that has been made read-only would look like a replica that the operator chose
+            # on purpose.
             found.is_replica = choice.is_replica and is_replica
             found.reason = REASON_FAILOVER if awaits_promotion(choice) else REASON_EQUIVALENT_PEER
         return _add_skipped_gtids_to_choice(found, known, report)
@@ -84,8 +85,8 @@ def derive_source_choice(
     found = copy_with_next_number(choice)
     found.server_uuid, found.is_replica = uuid, is_replica
     if report.is_attached and choice.is_new:
-        # Treat a new source that still replicates from the relay as a failover target that awaits
-        # its promotion.
+        # The newly configured source is still a replica of the relay, so record it as a failover
+        # target that has yet to be promoted.
         found.reason = REASON_FAILOVER
     del found.retired[:]
     found.retired.extend(old for old in choice.retired if old.server_uuid != uuid)
@@ -95,11 +96,12 @@ def derive_source_choice(
 def _add_skipped_gtids_to_choice(
     choice: SourceChoice, known: StoredState, report: ServerReport
 ) -> SourceChoice:
-    """Update the record of a new source with the transactions that an operator has given up, or
-    that a recovery left out at that server.
+    """When the source changes, record in `choice` the transactions that the new source is allowed
+    to lack: those abandoned with `kingbus source give-up`, and those that a point-in-time recovery
+    skipped on that server.
 
-    Transactions that the server turns out to have are not given up, since they must reach every
-    replica.
+    Abandoned transactions that the new source turns out to have are removed from the record,
+    because they must then reach every replica.
     """
     info = report.info
     assert info is not None
@@ -115,11 +117,14 @@ def _add_skipped_gtids_to_choice(
 
 
 class SourceRecords:
-    """Reads and changes what the log records about one channel's servers."""
+    """Reads and updates the Raft log's records about one replication channel's database servers:
+    which server is the source, and which servers have diverged from the relay.
+    """
 
     def __init__(self, *, node: Node, relay: ChannelLog, lowest_version: Callable[[], int]) -> None:
-        """Store the collaborators. `lowest_version` returns the highest command version that all
-        members understand.
+        """Create the access to a channel's records in the Raft log. `lowest_version` returns the
+        newest version of log entries that every node understands; records that need a newer version
+        stay in memory.
         """
         self._node = node
         self._relay = relay
@@ -130,7 +135,7 @@ class SourceRecords:
         configuration under which it was made.
         """
 
-    # -- the choice ---------------------------------------------------------------------------
+    # The following methods read and change the record of which database server is the source.
 
     def choice(self, config: SourceConfig) -> SourceChoice:
         """Return the record of which server is the source, as it applies under `config`, which need
@@ -220,7 +225,9 @@ class SourceRecords:
             assert present is not None, "see `keeps_promotions`"
             wanted = copy_protobuf_message(present)
             if self.can_record_row_loss:
-                # Convert the data-loss flags of version 0.4.0 before `change` can reset them.
+                # kingbus 0.4.0 only flagged a server as wiped. Convert that flag to the current
+                # "may have lost rows" mark before `change` runs, because `change` might clear the
+                # flag.
                 mark_wiped_servers_suspect(wanted)
             change(wanted)
             try:
@@ -241,8 +248,11 @@ class SourceRecords:
             await self.choose(choice)
 
     def session_began(self) -> None:
-        """Mark the selected source as used if it is recorded only in memory. For a record in the
-        Raft log, the start of a session does the same.
+        """Note that replication from the selected source has started, so that it no longer counts
+        as newly selected.
+
+        This affects only a selection kept in memory. A selection in the Raft log is updated when
+        the session's log entry is applied.
         """
         if self._choice is not None:
             self._choice[0].is_new = False
@@ -253,7 +263,8 @@ class SourceRecords:
         """
         self._choice = None
 
-    # -- histories that differ ----------------------------------------------------------------
+    # The following methods read and change the records of servers whose transactions have diverged
+    # from the relay's.
 
     def differing(self) -> dict[str, HistoryDiffers]:
         """Return the known differences between servers' histories and the relay's, by server
@@ -263,8 +274,9 @@ class SourceRecords:
         return self._differing | {record.source_uuid: record for record in logged}
 
     async def remember(self, differs: HistoryDiffers) -> None:
-        """Record that a server's history differs, because the server may later purge the files that
-        prove it.
+        """Record in the Raft log that a server's transactions have diverged from the relay's. The
+        record is needed because the server may later purge the binlog files that prove the
+        divergence.
         """
         if self._relay.state.differing.against(differs.source_uuid) is not None:
             return

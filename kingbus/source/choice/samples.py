@@ -50,8 +50,9 @@ the log.
 """
 _EVENT_BYTES_MAX: Final = 2 * COMPARED_BYTES_MAX
 _DUMP_REQUEST_ERROR_CODES: Final = frozenset((1236, 1773))
-"""The MySQL error codes that concern only what one dump requested. They say nothing about the
-receiver's dump, which requests something else.
+"""The MySQL errors with which a server rejects the range that a binlog dump requests. When a dump
+that fetches one transaction for comparison gets such an error, normal replication from that server
+may still work.
 """
 
 StoredTransaction: TypeAlias = tuple[TransactionSample, FileRow]
@@ -64,9 +65,10 @@ StoredTransaction: TypeAlias = tuple[TransactionSample, FileRow]
 async def find_last_stored_transaction(
     log: ChannelLog, counts: Callable[[TransactionSample], bool] = lambda _sample: True
 ) -> StoredTransaction | None:
-    """Return the last visible transaction that has a GTID and satisfies `counts`, with its file.
+    """Return the newest complete transaction in the relay's log that has a GTID and for which the
+    predicate `counts` is true, together with its binlog file.
 
-    Returns None if there is no such transaction among the last `SEARCH_TRANSACTIONS_MAX`.
+    Return None if there is no such transaction among the last `SEARCH_TRANSACTIONS_MAX`.
     """
     left = SEARCH_TRANSACTIONS_MAX
     for file in reversed(log.state.files):
@@ -300,8 +302,11 @@ class _PacketReader:
 
 
 def _parse_dump_error(packet: bytes, address: str, expected: TransactionSample) -> str:
-    """Return the text of an ERR packet that concerns only this dump's request. Raise an exception
-    for any other error.
+    """Handle an ERR packet in a binlog dump that fetches one transaction for comparison. Return the
+    error text if the server merely cannot send that transaction.
+
+    Raise SourceUnreachableError for a temporary error, and SourceRefusedError if the server refuses
+    binlog dumps altogether.
     """
     code, state, text = parse_err_packet(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"

@@ -42,7 +42,9 @@ class OwnCommitTracker:
     latest: GtidSet
     seen_at: float
     settled: GtidSet = field(default_factory=GtidSet)
-    """The transactions written since the first poll that have had time to reach the relay."""
+    """The transactions that the server has committed since it was first polled, and long enough ago
+    that replication should have delivered them to the relay.
+    """
 
     def note(self, own: GtidSet, *, now: float, delay: float) -> None:
         if now - self.seen_at >= delay:
@@ -60,18 +62,18 @@ class AddressMonitor:
         changed: Callable[[], None],
         refused_seconds: float,
     ) -> None:
-        """Store the collaborators.
+        """Create the login and poll state for the database server at `address`.
 
-        `stored` returns the stored configuration. `changed` is called when the server becomes
-        read-only or writable. `refused_seconds` is the pause after the first refused login.
+        `stored` returns the current source configuration. `changed` is called when the server
+        becomes read-only or writable. `refused_seconds` is the pause after the first refused login.
         """
         self.address = address
         self._stored = stored
         self._changed = changed
         self._refused_seconds = refused_seconds
         self._login: tuple[SourceConfig | None, LoginCheck] | None = None
-        """The record of accepted and refused logins, with the stored configuration whose password
-        they used.
+        """The retry state of logins at this address, paired with the source configuration that they
+        used. A new configuration, which may have a new password, resets the state.
         """
         self._commits: tuple[str, OwnCommitTracker] | None = None
         """The UUID of the server at this address, and the tracker of the transactions that it has
@@ -82,7 +84,9 @@ class AddressMonitor:
         self.other: ExaminationResult | None = None
         """The result of the last poll, if it reached a server other than the chosen source."""
         self.has_replicated = False
-        """Whether any poll has found the chosen server's replication running."""
+        """Whether any poll has found this server, the relay's source, replicating from another
+        server.
+        """
         self.ahead_since: tuple[float, int] | None = None
         """The time since which the server has had more transactions than the relay, and the relay's
         transaction count at that time.
@@ -100,7 +104,7 @@ class AddressMonitor:
         source reserves for administrators, or None.
         """
 
-    # -- logging in ---------------------------------------------------------------------------
+    # The following methods track refused logins at this address, and open connections.
 
     @property
     def login(self) -> LoginCheck:
@@ -124,8 +128,10 @@ class AddressMonitor:
     def record_login_result(
         self, check: LoginCheck, seen: ExaminationResult, *, with_privilege: bool
     ) -> None:
-        """Record whether a poll's login succeeded. `check` is the value that `login` had when the
-        poll began.
+        """Record whether the server accepted the login of the poll `seen`.
+
+        `check` is the login retry state from when the poll began, so that a refusal of an old
+        password is not counted against a new one.
         """
         failure = seen.report.failure
         if isinstance(failure, SourceRefusedError):
@@ -162,10 +168,13 @@ class AddressMonitor:
             if not check.was_last_login_refused:
                 await trio.sleep(backoff.next() if is_passing else self._refused_seconds)
 
-    # -- polls --------------------------------------------------------------------------------
+    # The following methods record the results of the periodic polls, each of which uses a new
+    # login.
 
     def record_source_poll(self, seen: ExaminationResult) -> None:
-        """Record a poll that reached the chosen source, or got no answer at its address."""
+        """Store the result of a poll in which the relay's current source answered at this address,
+        or in which no server answered at the source's address.
+        """
         info = seen.report.info
         self.source, self.other = seen, None
         self.has_replicated |= info is not None and info.replication == "running"
@@ -180,21 +189,24 @@ class AddressMonitor:
 
     @property
     def has_committed(self) -> GtidSet:
-        """The transactions that the server has written since its first poll, except those of the
-        last seconds.
+        """The transactions that the server itself has committed since it was first polled. Those of
+        the last few seconds are excluded, because they may still be on their way to the relay.
         """
         return GtidSet() if self._commits is None else self._commits[1].settled
 
     def discard_poll_results(self) -> None:
-        """Discard the results of earlier polls, since they were judged against another source."""
+        """Discard the results of earlier polls of this address. They become invalid when the relay
+        switches to another source.
+        """
         self.source = self.other = self.ahead_since = self._commits = self._login = None
         self.has_replicated = False
 
-    # -- the session's server -----------------------------------------------------------------
+    # The following methods track the source's read-only and semi-sync state while the relay
+    # replicates from this address.
 
     def session_began(self, info: SourceInfo) -> None:
-        """Initialize the state from the server's description at the start of a session, until the
-        first poll arrives.
+        """When the relay starts to replicate from this address, clear the previous polls and take
+        the read-only state from `info`, until the first new poll arrives.
         """
         self.pulses, self.read_only = (), info.read_only
 
@@ -215,5 +227,7 @@ class AddressMonitor:
         self._changed()
 
     def session_ended(self) -> None:
-        """Discard the state that was valid only during the session."""
+        """When replication from this address ends, clear the semi-sync polls, the read-only flag
+        and the login lockout warning.
+        """
         self.pulses, self.read_only, self.lockout = (), False, None

@@ -25,10 +25,11 @@ from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
 GROUP_ROLE_VARIABLE_NAME: Final = "replication_group_choice"
-"""The name under which the log stores the role to follow, among the source's variables.
+"""The name of a pseudo-variable, stored among the source's variables in the Raft log, that says
+whether the relay replicates from the primary or a secondary of a replication group.
 
-The value is the role that the first candidate had when an operator named it, a space, and that
-candidate's address. The role is empty while the group has no primary.
+The value is "ROLE ADDRESS": the first configured source address, and the role that it had when the
+operator configured it. The role is empty while the group has no primary.
 """
 
 RETRY_SECONDS: Final = 10.0
@@ -39,17 +40,15 @@ failed change, because each change ends a working session.
 
 
 class SwitchGroupMemberError(KingbusError):
-    """Ends a session, so that the next session connects to a group member with the role to
-    follow.
+    """Raised to end a replication session, so that the relay reconnects to another member of the
+    source's replication group that has the wanted role (primary or secondary).
     """
 
 
-# Functions without I/O --------------------------------------------------------------------------
-
-
 def encode_follow_option(follow: str) -> str:
-    """Convert the `follow` option to its stored form. The default is stored as "", so that members
-    of older versions accept it.
+    """Convert the source's `follow` option (the replication group role to replicate from) for
+    storage in the Raft log. The default, `auto`, is stored as "", so that nodes of older versions
+    accept the entry.
     """
     return "" if follow == "auto" else follow
 
@@ -78,10 +77,12 @@ def group_role_to_follow(config: SourceConfig, source: ReceiverSession | None) -
 def build_group_role_variable(
     known: Mapping[str, str], group: ReplicationGroup | None, *, first: str, address: str
 ) -> dict[str, str]:
-    """Build the `GROUP_ROLE_VARIABLE_NAME` variable for the log from the `known` variables and the
-    group as seen at `address`.
+    """Return the pseudo-variable `GROUP_ROLE_VARIABLE_NAME`, which records whether the relay
+    replicates from a replication group's primary or a secondary.
 
-    If the `first` candidate cannot be asked for its role, the primary is followed.
+    `known` are the stored variables, and `group` is the group as the member at `address` reports
+    it. The role is that of the first configured address, `first`; if that member is not the one
+    that was queried, the role is primary.
     """
     role, _, named = known.get(GROUP_ROLE_VARIABLE_NAME, "").partition(" ")
     if group is None or group.is_left:
@@ -111,11 +112,10 @@ def _no_member_message(role: str, reason: str) -> str:
     return f"no {role} of the replication group can be pulled from: {reason}"
 
 
-# Querying the members ---------------------------------------------------------------------------
-
-
 class GroupRoleFollower:
-    """Moves one receiver to a member of the replication group that has the role to follow."""
+    """Switches the relay's source to a member of the MySQL replication group that has the wanted
+    role, primary or secondary, when the current member lacks that role.
+    """
 
     def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
         self._relay = relay
@@ -128,19 +128,23 @@ class GroupRoleFollower:
         self._backoff = Backoff(RETRY_SECONDS, MEMBER_SWITCH_RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
         self.problem = ""
-        """Why the relay pulls from a group member that does not have the role to follow, or ""."""
+        """Why the relay could not switch to a replication group member with the wanted role
+        (primary or secondary), or "" if there is no such problem.
+        """
 
     def forget(self) -> None:
-        """Reset the retry state and the reported problem, for example after the settings have
-        changed.
+        """Reset the delay between attempts to switch to another replication group member, and clear
+        the reported problem. This is done when the source configuration changes or no switch is
+        needed.
         """
         self._tries_at, self._has_changed, self.problem = 0.0, False, ""
         self._backoff.reset()
         self._pause = RETRY_SECONDS
 
     async def check(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
-        """Switch to a group member with the role to follow, if the current member lacks it. Raises
-        OtherMemberError once such a member is chosen.
+        """Switch to a replication group member with the wanted role (primary or secondary) if the
+        current source lacks that role. Raises SwitchGroupMemberError once such a member is
+        selected.
         """
         role = group_role_to_follow(config, self._relay.state.source)
         members = list_members_with_role(group, role, config)
@@ -163,8 +167,9 @@ class GroupRoleFollower:
                     raise SwitchGroupMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
         finally:
-            # Pause after a successful change too: if the new session fails, the receiver returns to
-            # this member.
+            # Delay the next attempt even after a successful switch. If replication from the new
+            # group member fails, the relay returns to this member and would otherwise switch again
+            # at once.
             self._tries_at = trio.current_time() + self._pause
         self.problem = _no_member_message(role, reasons[0])
 

@@ -52,8 +52,11 @@ class AsyncCommitTracker:
     def note(
         self, address: str, uuid: str, counter: int, now: float
     ) -> UnacknowledgedCommits | None:
-        """Record a reading of the counter. Return its rise once it has stopped rising, or has been
-        rising for `ASYNC_COMMIT_REPORT_SECONDS`.
+        """Record the current value of the source's `Rpl_semi_sync_source_no_tx`, the number of
+        commits without a semi-sync acknowledgement.
+
+        Return the increase to report once the counter has stopped rising, or has kept rising for
+        `ASYNC_COMMIT_REPORT_SECONDS`. Otherwise return None.
         """
         is_known = (address, uuid) == self._server
         # Count from zero again for a new server, or after a restart or FLUSH STATUS has reset the

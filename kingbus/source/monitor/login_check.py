@@ -41,7 +41,9 @@ class LoginCheck:
 
     @property
     def is_password_rejected(self) -> bool:
-        """Whether the password is wrong."""
+        """Whether the server refused the relay's last login with "Access denied" for the stored
+        password.
+        """
         return isinstance(self.refusal, SourceLoginError)
 
     @property

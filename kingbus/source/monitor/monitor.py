@@ -60,8 +60,9 @@ class PollIntervals:
     refused: float = 60.0
     """The pause after a refused login, since many of them may lock the account."""
     doubt: float = 3.0
-    """The time after which a silent source counts as doubtful. A relay that receives nothing for
-    this long, while another server has more transactions, counts as stalled.
+    """The seconds without data from the source after which its health counts as doubtful.
+    Replication also counts as stalled if nothing arrives for this long while another server has
+    more transactions.
     """
     lost: float = 10.0
 
@@ -80,7 +81,9 @@ class SessionState:
     """How many of the most recent connection attempts in a row got no answer."""
     read_only: bool = False
     is_rejecting: bool = False
-    """Whether a server answers at the source's address, but the decision is not to pull from it."""
+    """Whether a server answers at the source's address, but the relay refuses to replicate from it,
+    for example because its transactions have diverged.
+    """
     has_error: bool = False
     """Whether the receiver has stopped with an error that needs an operator."""
     is_refused: bool = False
@@ -88,7 +91,9 @@ class SessionState:
 
 
 class Monitor:
-    """Polls one channel's servers. `run` it while the receiver is started on the leader."""
+    """Polls the source and the other known database servers of one replication channel, to detect
+    failures and promotions. The leader runs `run` while replication is started.
+    """
 
     def __init__(
         self,
@@ -118,7 +123,9 @@ class Monitor:
         self._monitors: dict[str, AddressMonitor] = {}
 
     def at(self, address: str) -> AddressMonitor:
-        """Return the monitor of an address, creating it on first use."""
+        """Return the `AddressMonitor` that holds the login and poll results for one database
+        server's address, creating it on first use.
+        """
         if address not in self._monitors:
             self._monitors[address] = AddressMonitor(
                 address,
@@ -142,8 +149,8 @@ class Monitor:
         self._woken.notify()
 
     def forget(self) -> None:
-        """Discard the results of all polls, which are out of date once another source has been
-        chosen.
+        """Discard the poll results of all database servers, and poll them again at once. The
+        results become invalid when the relay switches to another source.
         """
         for monitor in self._monitors.values():
             monitor.discard_poll_results()
@@ -154,7 +161,8 @@ class Monitor:
         for monitor in self._monitors.values():
             monitor.clear_login_refusal()
 
-    # -- what was seen ------------------------------------------------------------------------
+    # The following methods derive the source's health and the reported problems from the latest
+    # polls.
 
     def health(self, config: SourceConfig) -> Health:
         """Return the health of the chosen source: working, doubtful, demoted or lost."""
@@ -175,8 +183,9 @@ class Monitor:
         return "doubtful" if link.read_only and should_lead else "working"
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the problems found at the servers, apart from those that keep the receiver from
-        pulling.
+        """Yield the problems that polling has found at the database servers, such as a diverged
+        server or a source that has become read-only. Errors that stop replication itself are
+        reported separately.
         """
         config = self._config
         if config is None:
@@ -188,8 +197,8 @@ class Monitor:
                 yield build_divergence_problem(seen.report.address, seen.decision)
             elif found := _not_rejoined_problem(seen):
                 yield found
-        # Do not report a read-only source during a promotion, which is reported as a problem of its
-        # own.
+        # During a promotion the source is expected to be read-only, and the unfinished promotion is
+        # already reported, so do not report the read-only source too.
         if get_unfinished_promotion(self._records.choice(config)) is None:
             yield from self._demotion_problems(config)
         chosen = self._current_source_monitor(config)
@@ -224,8 +233,9 @@ class Monitor:
             )
             if describe_data_loss_risk(choice, choice.server_uuid) and not is_replica:
                 action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
-            # Advise waiting for the guard, which enables semi-sync before it makes the source
-            # writable.
+            # If a failover guard (`kingbus guard`) watches this source, advise waiting for it.
+            # Unlike a manual SET read_only = OFF, the guard enables semi-sync before it makes the
+            # source writable.
             elif choice.is_guarded and not is_replica:
                 wait = "wait for a guard to make it writable"
                 if in_maintenance(choice, time.time()):
@@ -262,7 +272,7 @@ class Monitor:
             if not seen.decision.pulls and seen.report.info is not None:
                 yield seen.decision.format_text_with_address(seen.report.address)
 
-    # -- polling ------------------------------------------------------------------------------
+    # The following methods poll each database server in a task of its own.
 
     async def run(self, config: SourceConfig) -> None:
         """Poll all addresses until cancelled. Each address has its own task, so that a slow server
@@ -332,13 +342,13 @@ class Monitor:
             # itself, and the user may be limited to one connection.
             return self._link().is_running and not is_early
         if is_working and chosen.login.is_password_rejected and is_early:
-            # Do not poll this replica, which would reject the same password and might lock the
-            # account.
+            # The source has just rejected the stored password. Do not poll this other server, which
+            # would reject the same password and might lock the account.
             return False
         is_member = address in known_group_members(config, self._relay.state.source)
         if is_working and is_member:
-            # Do not poll group members while the source works, and discard the results from its
-            # last failure.
+            # While the source works, the other members of its replication group need no polling.
+            # Discard their results from the source's last outage.
             monitor.other = None
             return False
         return not is_working or chosen.source is not None
@@ -459,8 +469,9 @@ def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
 
 
 def build_divergence_problem(address: str, decision: Decision) -> Problem:
-    """Convert a decision about diverged histories to a problem. Its action lists all remedies,
-    because each may lose data.
+    """Build the `kingbus status` problem for a server whose transactions have diverged from the
+    relay's. The suggested action lists every remedy, because each may lose data and the operator
+    must choose.
     """
     text = decision.format_text_with_address(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)

@@ -18,11 +18,12 @@ from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
 UnverifiedReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
-"""Why the server at the source's address is not verified.
+"""Why the transactions of the server at the source's address have not been compared with the
+relay's since it started.
 
-`restarted` and `stranger` (a different server) have all GTIDs of the relay, but perhaps other
-transactions under them. `lacking` is a restarted source, and `unfit-stranger` a different server,
-that lacks some GTIDs.
+`restarted` is the restarted source, and `stranger` is a different server; both have all of the
+relay's GTIDs, but perhaps with other content. `lacking` is the restarted source, and
+`unfit-stranger` a different server, if it lacks some of the relay's GTIDs.
 """
 
 
@@ -38,7 +39,10 @@ class ServerProcess:
 
 
 class RestartDetector:
-    """Notices on every member that a channel's source was restarted or replaced."""
+    """Detects that the database server at the source's address has restarted, or is a different
+    server, since the relay last compared its transactions. It works on every node, not only on the
+    leader.
+    """
 
     def __init__(self, *, relay: ChannelLog, records: SourceRecords, inquiry: Inquiry) -> None:
         self._relay = relay
@@ -60,8 +64,9 @@ class RestartDetector:
         return replace(found, identity=info.server_uuid.lower(), is_lacking=is_lacking)
 
     def doubt(self, process: ServerProcess) -> UnverifiedReason | None:
-        """Return why this server is not verified, or None if it is verified or the relay has no
-        files.
+        """Return why the server's transactions must be compared with the relay's again: it has
+        restarted, or is a different server. Return None if the relay has already replicated from
+        this server process, or has no binlog files yet.
         """
         state = self._relay.state
         if state.source_config is None or not state.files:
@@ -80,6 +85,8 @@ class RestartDetector:
         return "stranger" if is_stranger else "restarted"
 
     def has_lost_transactions(self, identity: str) -> bool:
-        """Whether the receiver has recorded that this server lost or replaced transactions."""
+        """Return whether the Raft log records that the server with this identity has lost or
+        replaced transactions that the relay had received.
+        """
         differs = self._records.differing().get(identity)
         return differs is not None and get_divergence_kind(differs) != Difference.WITHOUT_GTIDS

@@ -45,20 +45,25 @@ class CommitSafety:
 
 
 def are_commits_held_back(breach: Problem | None) -> bool:
-    """Tell whether semi-sync fails in a way that holds commits back instead of confirming them."""
+    """Return whether the semi-sync problem `breach` makes the source's commits hang, as opposed to
+    letting the source confirm them without an acknowledgement.
+    """
     return breach is not None and breach.code == "commits-wait"
 
 
 def assess_safety_with_semi_sync(
     before: CommitSafety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
 ) -> CommitSafety:
-    """Return the safety record that follows from a poll of a semi-sync source.
+    """After a poll of a semi-sync source, return whether every commit that the source has confirmed
+    is in the relay. `before` is the previous answer, and `breach` is the current semi-sync problem,
+    if any.
 
-    `holds` says whether commits wait for the relay from now on, or is None if that is unknown.
-    `has_caught_up` says whether the relay has everything that the source confirmed before commits
-    began to wait.
+    `holds` says whether commits now wait for the relay's acknowledgement, or is None if that is
+    unknown. `has_caught_up` says whether the relay has everything that the source confirmed before
+    commits began to wait.
     """
-    # If commits are blocked, stop promising that they are safe, but record no loss either.
+    # If the source's commits hang because acknowledgements do not arrive, no longer record them as
+    # safe. Record no loss either, because a hanging commit has not been confirmed to its client.
     if are_commits_held_back(breach):
         return CommitSafety(unsafe=before.unsafe)
     if breach is not None:
@@ -77,11 +82,11 @@ def assess_safety_when_async(before: CommitSafety, *, seconds_behind: int | None
 
 
 def safe_semi_sync_settings(choice: SourceChoice) -> Mapping[str, str]:
-    """Return the semi-sync settings under which the log says that commits are safe, or nothing if
-    commits are not safe.
+    """Return the source's recorded semi-sync settings if the Raft log says that its confirmed
+    commits are safe in the relay, and otherwise an empty mapping.
 
-    A promotion copies these settings before it makes the new source writable. So until the new
-    source has been polled, its predecessor's settings apply.
+    Until a new source has been polled, return the previous source's settings, because a promotion
+    copies them to the new source before making it writable.
     """
     if not choice.is_safe:
         return {}

@@ -21,8 +21,8 @@ commits for only one second.
 
 
 def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
-    """Return whether commits were waiting at each of these polls, and none was acknowledged between
-    them.
+    """Return whether the source's commits are stuck on semi-sync: at every poll in `pulses` some
+    commits were waiting, and the count of acknowledged commits did not rise.
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync is not None]
     return 0 < len(states) == len(pulses) and all(
@@ -31,9 +31,10 @@ def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
 
 
 def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
-    """Report a source that does not get the acknowledgements of a relay that has sent them all.
+    """Return a problem if the relay has acknowledged every transaction but the source behaves as if
+    no acknowledgement had arrived, for example because a proxy drops them. Otherwise return None.
 
-    One acknowledgement would release its commits, or end its asynchronous replication.
+    The symptoms are commits that keep waiting, or a source that stays in asynchronous mode.
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
     if len(states) < POLL_HISTORY_LENGTH or not all(

@@ -64,19 +64,24 @@ class LeftGroupError(SourceUnreachableError):
 
 
 class LogResetError(SourceUnreachableError):
-    """The source no longer has transactions that it sent. The next session finds out which.
+    """Raised when the source no longer has transactions that it has sent to the relay, for example
+    after RESET MASTER. The next replication session determines which ones.
 
-    A source whose binary log is reset goes on with the dump of the old file: it sends heartbeats
-    and nothing else until the new file is longer than the old one.
+    The binlog dump itself does not show a reset: the source sends only heartbeats until its new
+    binlog file is longer than the old one.
     """
 
 
 class SemiSyncInstalledError(KingbusError):
-    """Ends a session that began before the source had semi-sync, which only a new dump can use."""
+    """Raised to end a replication session when the semi-sync plugin was installed at the source
+    after the session began. Semi-sync can only be requested for a new binlog dump.
+    """
 
 
 class SourceWatch:
-    """Watches the source during one session. `run` it beside the dump."""
+    """Polls the source's settings, read-only flag and semi-sync state on a second connection while
+    the relay replicates. Run `run` concurrently with the binlog dump.
+    """
 
     def __init__(
         self,
@@ -96,14 +101,14 @@ class SourceWatch:
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
     ) -> None:
-        """Store the collaborators.
+        """Prepare the polling of the source during one replication session.
 
-        `monitor` belongs to the source's address: it decides when to call `connect`, and keeps the
-        polls. `info` describes the source at the start of the session. `changed` is called with
-        each reading of the settings, `pulsed` with each poll, and `follow` with the replication
-        group. `asked` counts the source's requests for an acknowledgement. `identity` is the
-        relay's server id and UUID. `registered` is the address for replicas that was registered at
-        the source when the session began, and `reported` returns the current address.
+        `monitor` decides when to call `connect`, and stores the polls. `info` describes the source
+        at the start of the session. `changed` is called with each reading of the source's settings,
+        `pulsed` with each semi-sync poll, and `follow` with the source's replication group. `asked`
+        returns how many semi-sync acknowledgements the source has requested. `identity` is the
+        relay's server id and UUID. `registered` is the host and port that the relay sent in
+        COM_REGISTER_SLAVE, and `reported` returns the host and port that it should send now.
         """
         self._connect = connect
         self._monitor = monitor
@@ -125,12 +130,12 @@ class SourceWatch:
         self._identity = identity
         self._reported = reported
         self._registered = registered
-        """The relay's address as last registered at the source, or None if the source has forgotten
-        it.
+        """The host and port that the relay last sent to the source in COM_REGISTER_SLAVE, or None
+        if that registration is gone.
         """
         self._tells = False
-        """Whether the address was registered on the polling connection. The source forgets it when
-        that connection closes.
+        """Whether COM_REGISTER_SLAVE was last sent on the polling connection instead of the binlog
+        dump's connection. The source drops that registration when the polling connection closes.
         """
         self._file = 0
         self._privilege_at = 0.0
@@ -141,10 +146,11 @@ class SourceWatch:
     async def run(self) -> None:
         """Poll the source until cancelled, reconnecting after errors of the source.
 
-        Raises LeftGroupError, LogResetError, OtherMemberError or SemiSyncInstalledError to end the
-        session.
+        Raises LeftGroupError, LogResetError, SwitchGroupMemberError or SemiSyncInstalledError to
+        end the replication session.
         """
-        # Wait before opening the second connection, because the session may end at once.
+        # Wait before opening the polling connection, so that a binlog dump that fails immediately
+        # does not cause a useless second login at the source.
         await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
         while True:
             connection = await self._monitor.connection(self._connect, retry_seconds=ASK_SECONDS)
@@ -317,7 +323,9 @@ class SourceWatch:
 
 
 async def beside(main: Callable[[], Awaitable[None]], other: Callable[[], Awaitable[None]]) -> None:
-    """Run `main` to its end, then cancel `other`; raises the first error of either."""
+    """Run the async functions `main` and `other` concurrently until either one ends, and then
+    cancel the other. If either raises, re-raise the first exception.
+    """
     failures: list[Exception] = []
 
     async def run(task: Callable[[], Awaitable[None]]) -> None:

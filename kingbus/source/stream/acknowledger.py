@@ -23,9 +23,11 @@ from kingbus.servers.connection import SourceConnection
 
 
 class Acknowledger:
-    """Sends the semi-sync acknowledgements of one session. Keep `run` running during the dump.
+    """Sends semi-sync acknowledgements to the source during one binlog dump. `run` must be running
+    for the whole dump.
 
-    `stream` parses the source's requests for acknowledgements, and passes the events on to `plain`.
+    `stream` removes the semi-sync headers from the source's packets, notes which ones request an
+    acknowledgement, and passes the binlog events on to `plain`.
     """
 
     def __init__(
@@ -46,8 +48,9 @@ class Acknowledger:
         is off.
         """
         self.counts_later = False
-        """Whether the reader of the dump will call `write_metrics` soon, so that each
-        acknowledgement need not update the metrics.
+        """Whether updates of the semi-sync metrics are deferred. The loop that reads the binlog
+        dump sets this flag and then calls `write_metrics` periodically, which is cheaper than an
+        update for each acknowledgement.
         """
         self._scope = trio.CancelScope()
         self._is_stopped = False
@@ -55,15 +58,16 @@ class Acknowledger:
         self._relay = relay
         self._stream = stream
         self._plain = plain
-        # This is the binlog range that the source had left out at the last call of
-        # `record_transactions_proposed`.
+        # The file, start and end position of the transactions that the source omitted from the dump
+        # because the relay already has them, as of the last `record_transactions_proposed`.
         self._skipped: tuple[str, int, int] | None = None
         self._session = session
         self._metrics = counts
         # This holds the unsent rest of an acknowledgement packet, with its file and position.
         self._unsent: tuple[bytes, str, int] | None = None
         self._has_unsent = trio.Event()
-        # This flag says that another acknowledgement must follow the partly sent one.
+        # Whether more transactions were stored while an acknowledgement packet was only partly
+        # sent, so that another acknowledgement must follow.
         self._is_due = False
         self._uncounted = 0
         self._asked_counted = 0
@@ -95,12 +99,11 @@ class Acknowledger:
         return self._stream.is_asked or has_skipped
 
     def record_transactions_proposed(self, *, is_applied: bool) -> None:
-        """Record that every complete transaction read so far is in a batch that will be
-        acknowledged.
+        """Record that every complete transaction read from the source has been proposed to the Raft
+        log, and so will be acknowledged once it is applied.
 
-        `is_applied` means that all those batches are already applied, so a requested
-        acknowledgement is sent at once. This happens if the source waits for transactions that the
-        relay already has.
+        `is_applied` means that no proposal is pending, so any requested acknowledgement is sent at
+        once. That happens when the source waits for transactions that the relay already has.
         """
         stream = self._stream
         self.write_metrics()
@@ -134,8 +137,9 @@ class Acknowledger:
             return
         state = self._relay.state
         if state.session != self._session or not state.has_file_of_current_source:
-            # Send nothing, because the position would belong to another source, whose binlog files
-            # may have the same names.
+            # Send no acknowledgement if this session is over or has stored no binlog file yet. The
+            # relay's position might then belong to another source, whose files may have the same
+            # names.
             return
         file_name, position = state.visible.file_name, state.visible.position
         if self._skipped is not None and self._skipped[:2] == (file_name, position):
@@ -159,8 +163,8 @@ class Acknowledger:
         self._scope.cancel()
 
     async def run(self) -> None:
-        """Send the bytes that the socket did not accept at once, until `stop` is called. Raises if
-        the connection is lost.
+        """Finish sending any acknowledgement packet that the socket accepted only in part, until
+        `stop` is called. Raises an error if the connection to the source is lost.
         """
         with self._scope:
             while True:

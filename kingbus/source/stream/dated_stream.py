@@ -13,12 +13,12 @@ from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.binlog.steady_parser import SteadyBatch
 
 CAUGHT_UP_VALID_SECONDS: Final = 2.5
-"""How long the receiver counts as caught up after a heartbeat or a fresh event. An idle source
-sends a heartbeat every second.
+"""For how long the relay counts as caught up with the source after a heartbeat, or after an event
+with a current timestamp. An idle source sends a heartbeat every second.
 """
 FRESH_EVENT_AGE_SECONDS: Final = 2.0
-"""The age up to which an event counts as fresh. The limit allows for timestamps being rounded down
-to seconds.
+"""A binlog event whose timestamp is at most this old shows that the relay is caught up with the
+source. The limit allows for timestamps being rounded down to whole seconds.
 """
 CLOCK_JUMP_THRESHOLD_SECONDS: Final = 5.0
 """The jump in the age of binlog events that is attributed to a changed clock, because real
@@ -80,12 +80,14 @@ class TimestampedIngestStream(IngestStream):
         self._heartbeats_noted = 0
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:
-        """Return the next batches, stamped with their time of receipt."""
+        """Return the batches of binlog events that are ready for the Raft log, each stamped with
+        the time at which the relay received it.
+        """
         batches = super().take(idle=idle)
         if batches:
             self._date(batches, self._received_time())
-            # Do not treat a heartbeat read together with events as recent, because it may have
-            # waited in the socket.
+            # A heartbeat that was read together with binlog events may have waited in the socket
+            # for a long time, so do not take it as proof that the relay is caught up.
             self._heartbeats_noted = self.quiet_heartbeats
         elif idle and self.quiet_heartbeats > self._heartbeats_noted:
             self._heartbeats_noted = self.quiet_heartbeats
@@ -107,8 +109,8 @@ class TimestampedIngestStream(IngestStream):
         return batch
 
     def _received_time(self) -> float:
-        """Return the current Unix time, or 0 while some member does not understand the field for
-        it.
+        """Return the Unix time to store as a batch's time of receipt, or 0 while any node runs a
+        version that does not know that field of the Raft log entry.
         """
         self._is_dated, self._asked_at = self._is_understood(), self._clock()
         return self._asked_at if self._is_dated else 0

@@ -16,12 +16,14 @@ from kingbus.source.stream.acknowledger import Acknowledger
 
 
 class SessionOverError(KingbusError):
-    """The log has a newer receiver session, or has refused a batch of this session."""
+    """Raised when a replication session must end, because the Raft log has started a newer session
+    or has rejected one of this session's batches of binlog events.
+    """
 
 
 class Pipeline:
-    """Proposes one session's batches and tracks them until they are applied. Keep `watch` running
-    during the dump.
+    """Proposes one replication session's batches of binlog events to the Raft log, and tracks them
+    until they are applied. `watch` must be running during the binlog dump, to raise any failure.
     """
 
     def __init__(
@@ -37,8 +39,8 @@ class Pipeline:
         self._relay = relay
         self._session = session
         self._acknowledger = acknowledger
-        # Each item holds a pending batch's sequence number, and whether the source awaits its
-        # acknowledgement.
+        # For each batch of binlog events that is proposed but not yet applied, oldest first: its
+        # sequence number, and whether the source waits for a semi-sync acknowledgement of it.
         self._waiting: deque[tuple[int, bool]] = deque()
         self._failure: Exception | None = None
         self._failed = trio.Event()
@@ -57,16 +59,17 @@ class Pipeline:
         return False
 
     async def propose(self, data: bytes, sequence: int, *, is_awaited: bool) -> None:
-        """Propose a batch. Raises the node's error if this node is no longer the leader, which ends
-        the session.
+        """Propose a batch of binlog events to the Raft log. Raises the Raft node's error if this
+        node is no longer the leader, which ends the replication session.
         """
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
         await self._node.propose(data, settled=self._settled)
 
     def record_transactions_proposed(self) -> None:
-        """Tell the acknowledger that every complete transaction parsed so far is in flight or
-        applied.
+        """Record that every complete transaction read from the source has been proposed to the Raft
+        log. If the source waits for a semi-sync acknowledgement, it is sent once the last pending
+        batch is applied.
         """
         if self._acknowledger is None:
             return
@@ -75,8 +78,9 @@ class Pipeline:
         self._acknowledger.record_transactions_proposed(is_applied=not self._waiting)
 
     def _settled(self, proposal: Proposal) -> None:
-        """Handle the outcome of a proposal: the oldest batch was applied, or a batch was lost. This
-        callback runs in a task of the Raft node.
+        """Handle the result of a Raft proposal of binlog events. If the oldest pending batch was
+        applied, acknowledge it to the source where needed; if a batch was lost or rejected, fail
+        the session. This callback runs in a task of the Raft node.
         """
         if self._failure is not None:
             return

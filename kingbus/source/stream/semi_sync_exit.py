@@ -15,8 +15,9 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
 WAKE_UP_INTERVAL_SECONDS: Final = 0.05
-"""The pause between wake-up packets to the source. It must not be shorter: a wake-up just before
-the new dump is registered would be the last, and MySQL's thread would then sleep for a second.
+"""The pause between the empty acknowledgements with which a former leader keeps MySQL's semi-sync
+ack thread awake. Do not shorten it: a wake-up just before the new leader's dump is registered would
+be the last one, and the thread would then sleep for a second.
 """
 HANDOFF_SECONDS_MAX: Final = 1.5
 """The longest time that a former leader keeps its semi-sync connection open for the next leader's

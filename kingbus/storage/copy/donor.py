@@ -36,14 +36,14 @@ _checkpointing = Lock()
 
 
 class Donor:
-    """Serves the files of one offer to a member that copies them. All methods block and are
-    thread-safe.
+    """Lets another cluster member copy this running node's Raft log segments and a checkpoint of
+    its RocksDB database. All methods block and are thread-safe.
     """
 
     def __init__(self, data_dir: Path, log: LogStore, database: StateStore) -> None:
-        """Take a checkpoint of the database and build the offer.
+        """Take a RocksDB checkpoint, and list in `offer` the files that another node can copy.
 
-        Raises StaleOfferError if the log is being purged or replaced, and other StorageErrors.
+        Raises StaleOfferError if the Raft log is being purged or replaced, and other StorageErrors.
         """
         self._data_dir = data_dir
         self._log = log
@@ -72,8 +72,8 @@ class Donor:
         with self._open_database_checkpoint() as copy:
             if copy.installing() is not None:
                 raise StaleOfferError("the donor is installing a snapshot")
-            # Compare the applied indexes, because RocksDB silently ignores a truncated MANIFEST
-            # file.
+            # Check that the new checkpoint is at least as recent as the live database was. RocksDB
+            # silently opens an older state if its MANIFEST file is truncated.
             if (applied := copy.applied()) < written:
                 raise DamagedDatabaseError(copy.path, f"it ends at entry {applied}, not {written}")
             for name in filter(ROCKSDB_FILE_PATTERN.fullmatch, self._files.names(copy.path)):
@@ -138,16 +138,19 @@ class Donor:
         self._held[name] = fd
 
     def read(self, name: str, offset: int, length: int) -> bytes:
-        """Read part of an offered file without verifying it.
+        """Read part of a Raft log segment or RocksDB file for the node that is copying it. The data
+        is not verified here.
 
-        Raises StaleOfferError if the file has changed since the offer, and other StorageErrors.
+        Raises StaleOfferError if the file was purged or rewritten after it was offered, and other
+        StorageErrors.
         """
         with self._lock, storage_errors(f"read {name}"):
             if name not in self._held:
                 self._open_offered_segment(name)
                 self._reading.append(name)
-                # The previous segment stays open, because reads can arrive out of order, and the
-                # log may have packed or purged that segment in the meantime.
+                # Keep the two most recently requested segment files open. A read of the previous
+                # file can still arrive out of order, and that file may have been compacted or
+                # purged meanwhile.
                 if len(self._reading) > 2:
                     self._files.close_deleted_file(self._held.pop(self._reading.pop(0)))
             if name not in self._pieces:
@@ -158,17 +161,19 @@ class Donor:
         return data.ljust(length, b"\0")
 
     def check(self, index: int) -> None:
-        """Check the local copy of entry `index`, which a recipient has reported as damaged.
+        """Check this node's own copy of Raft log entry `index`, after a node that copied the entry
+        has reported it as damaged.
 
-        An index of 0 checks the database instead. Raises the error that any local reader of the
-        data would get.
+        An index of 0 checks the RocksDB database instead. Raises the error that any local reader of
+        the data would get.
         """
         if not index:
             with storage_errors("check the database"), self._open_database_checkpoint() as copy:
                 copy.verify()
             return
         for piece in self.offer.segments:
-            # Have the whole segment file checked, because the damage may lie between its entries.
+            # Ask the repair task to check the whole segment file, because the reported damage may
+            # be in a record other than an entry.
             if piece.first <= index < piece.stop:
                 self._log.suspect(Path(piece.name))
         try:
@@ -177,8 +182,8 @@ class Donor:
             return
 
     def held_bytes(self) -> int:
-        """Return the disk space of deleted files that only this offer's open descriptors keep
-        allocated.
+        """Return the size of the files that are already deleted, but still take disk space because
+        they are kept open for the copying node.
         """
         with self._lock:
             stats = [os.fstat(fd) for fd in self._held.values()]

@@ -10,20 +10,20 @@ from kingbus.storage.files import is_out_of_disk_space
 
 
 class StaleOfferError(StorageError):
-    """The donor's or the recipient's log has changed since the offer. The copy resumes with a new
-    offer.
+    """Raised while one node copies another node's files, if either node's Raft log has changed
+    since the files were listed. The copy can resume with a new list of files.
     """
 
 
 class UnfitOfferError(StorageError):
-    """This member cannot use the donor's files. It must try another donor, or catch up through
-    Raft.
+    """Raised if this node cannot use the files of the node that it wants to copy from (the donor).
+    This node must try another donor, or catch up through ordinary Raft replication.
     """
 
 
 class DamagedCopyError(StorageError):
-    """A donor's file failed verification. `index` is the first damaged entry, or 0 for the
-    database.
+    """Raised if a file that was copied from another node fails verification. `index` is the first
+    damaged Raft log entry, or 0 if the RocksDB database is damaged.
     """
 
     def __init__(self, name: str, what: str, *, offset: int = 0, index: int = 0) -> None:

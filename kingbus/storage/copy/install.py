@@ -1,7 +1,9 @@
-"""Installs a complete copy of a donor's files as the log and database of a stopped node.
+"""Installs the files that were copied from another node as the Raft log and RocksDB database of
+this node, which must be stopped.
 
-Copied segments get headers that link them to the local log, and a new, empty segment follows them.
-Only the last segment's hard state counts, so the donor's vote is never inherited.
+The copied segment files get new headers that link them to the local log, and a new, empty segment
+follows them. Raft's term and vote are read only from the last segment, so this node never inherits
+the other node's vote.
 """
 
 from dataclasses import replace
@@ -50,10 +52,11 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
 
 
 def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
-    """Free space for a copy by dropping the database and the entries that the donor has purged.
+    """Free disk space before another node's files are copied, by deleting this node's RocksDB
+    database and the Raft log entries that the other node has already purged.
 
-    The next start rebuilds the database from the donor's `log-start` file. This call blocks, and
-    raises the same errors as `install`.
+    The next start rebuilds the database from the other node's `log-start` file. This call blocks,
+    and raises the same errors as `install`.
     """
     files, start, kept = (
         files or LocalFileSystem(),
@@ -73,7 +76,9 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
 
 
 class _ClosedLog(StoredEntries):
-    """The stopped node's local log, synced to its end. No entry is read, so no keys are needed."""
+    """A view of a stopped node's Raft log, for planning which segment files to keep. Opening the
+    view syncs the log to its end. No entry's data is read, so no encryption keys are needed.
+    """
 
     def __init__(self, files: FileSystem, found: FoundLog) -> None:
         super().__init__(files=files, cache_bytes=0, keys=Keyring())
@@ -91,9 +96,11 @@ class _ClosedLog(StoredEntries):
 def _plan_file_operations(
     files: FileSystem, directory: DataDirectory, offer: Offer, staged: StagedFiles
 ) -> AtomicFileChanges:
-    """Return the file operations that turn the local log into the new log.
+    """Plan the renames, writes and removals that combine this node's Raft log with the segment
+    files copied from another node.
 
-    This function itself writes only to the staging directory.
+    The plan is returned without being carried out; this function itself writes only to the staging
+    directory.
     """
     log_path, identity = directory.log_path, directory.identity
     found = find_log(files, log_path)
@@ -119,8 +126,8 @@ def _plan_file_operations(
             end, footer = _segment_end_and_footer(files, source, before, header, found)
             if footer:
                 switch.write(_get_segment_path(log_path, before), end, footer, is_end=True)
-            # If the previous segment was rewritten in compact (packed) form, `previous_end` must
-            # keep that segment's original size.
+            # A segment's header stores the size that the previous segment had before any compaction
+            # (packing), so keep that larger value if the previous file is compacted.
             if before.packed:
                 end = max(end, header.previous_end)
         before = replace(
@@ -162,7 +169,8 @@ def _hard_state_after_copy(own: HardState, offer: Offer) -> HardState:
     """Return the Raft term, vote and commit index that this node has after installing another
     node's files.
 
-    The term rises as it does with a snapshot, so that no deposed leader counts the copied entries.
+    This node adopts the other node's term if that term is higher, as it would with a Raft snapshot.
+    A deposed leader therefore cannot count the copied entries towards its own majority.
     """
     commit = max(own.commit, offer.applied)
     if offer.term > own.term:
@@ -173,10 +181,11 @@ def _hard_state_after_copy(own: HardState, offer: Offer) -> HardState:
 def _segment_end_and_footer(
     files: FileSystem, path: Path, header: SegmentHeader, after: SegmentHeader, own: FoundLog
 ) -> tuple[int, bytes]:
-    """Return the offset at which a segment's records will end, and the footer to write there.
+    """Return the offset at which a Raft log segment file must end so that the segment `after` can
+    follow, and the footer to write at that offset.
 
     The footer is empty if the existing footer stays valid. Entries that the next segment also
-    contains are cut off, because they would otherwise count twice against the reserve.
+    contains are cut off, so that they do not take disk space twice.
     """
     with open_descriptor(files, path) as fd:
         is_active = path == own.segments[-1].path

@@ -1,5 +1,5 @@
-"""Describes the files that a donor offers for copying: its log and database up to one applied
-index.
+"""Defines the list of files that one node (the donor) offers to another node for copying: its Raft
+log segments and its RocksDB database, up to one applied log index.
 """
 
 import json
@@ -45,7 +45,7 @@ class Piece:
 
     @property
     def name(self) -> str:
-        """The segment's file name in the log that it comes from."""
+        """The name of this Raft log segment file on the node where the file was written."""
         return segment_name(self.header.sequence, self.first)
 
 
@@ -62,10 +62,12 @@ class IndexFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """The segments and database files that a donor offers for copying.
+    """The list of Raft log segments and RocksDB files that one node (the donor) offers to another
+    node for copying.
 
     `segments` contain the entries after `start` up to `applied`, all of them committed. `term` is
-    the donor's current term. `start_file` is the content of the donor's `log-start` file, or empty.
+    the donor's current Raft term. `start_file` is the content of the donor's `log-start` file, or
+    empty. The field names are the keys of the JSON that nodes exchange.
     """
 
     cluster_id: int
@@ -88,20 +90,24 @@ class Offer:
         return self.index_bytes + sum(each.size for each in self.segments)
 
     def last_term(self, piece: Piece) -> int:
-        """Return the term of the last entry that the copy uses from the segment `piece`."""
+        """Return the Raft term of the last entry that is copied from the offered segment file
+        `piece`.
+        """
         after = (each.header.previous_term for each in self.segments if each.first == piece.stop)
         return next(after, self.applied_term)
 
     def encode(self) -> bytes:
-        """Encode the offer as zlib-compressed JSON, which includes a checksum."""
+        """Encode this list of files to copy as JSON, compressed with zlib, whose checksum protects
+        the content.
+        """
         fields = asdict(self) | {"start": self.start.pack()}
         return zlib.compress(json.dumps(fields, default=bytes.hex).encode())
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Read the result of `encode`.
+        """Decode a list of files to copy that another node has encoded with `encode`.
 
-        Raises UnfitOfferError, also for an offer with fields of a later version.
+        Raises UnfitOfferError if the data is invalid, or has fields from a newer kingbus version.
         """
         try:
             fields = json.loads(zlib.decompressobj().decompress(data, DECODED_OFFER_BYTES_MAX))
@@ -116,7 +122,9 @@ class Offer:
             for each in (offer, *offer.segments, *headers, *offer.index_files):
                 _check_fields(each)
             for header in headers:
-                header.pack()  # An invalid header must fail now, not when it is written.
+                # Encode each segment header once as a test, so that an invalid header is refused
+                # now and not in the middle of installing the copy.
+                header.pack()
             if not all(ROCKSDB_FILE_PATTERN.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("it names a file that is not part of a database")
         except _OFFER_DECODING_ERRORS as error:

@@ -1,8 +1,9 @@
-"""Chooses the segments of the recipient's new log, without changing any file.
+"""Chooses which segment files make up a node's Raft log after the node has copied another node's
+files. No file is changed here.
 
-Committed entries are the same on every member, so any segment that contains them can be used.
-Members begin their segments at different entries; where two segments overlap, the later segment
-replaces the end of the earlier one.
+Committed entries are the same on every node, so any segment that contains them can be used. Nodes
+begin their segments at different entries; where two segments overlap, the later segment replaces
+the end of the earlier segment.
 """
 
 from collections.abc import Sequence
@@ -16,8 +17,8 @@ from kingbus.storage.stored_entries import StoredEntries
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The segments of the new log: first the local ones (`own`), then `copied`, up to the entry
-    `last`.
+    """The segment files that will form this node's Raft log after a copy from another node: first
+    the local files (`own`), then the `copied` files, up to the entry `last`.
     """
 
     own: Sequence[Piece]
@@ -26,12 +27,13 @@ class Plan:
 
 
 def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[Piece]) -> Plan:
-    """Plan a new log that continues the local log with segments from `sources`.
+    """Choose which of this node's Raft log segments to keep, and which to take from the node that
+    is being copied (the donor).
 
-    Each missing entry comes from the first of `sources` that contains it. If the local log contains
-    the donor's applied entry, the local log is kept to its end. Otherwise it is kept only up to
-    `commit`; none of its entries after the donor's applied entry could ever be committed. Raises
-    UnfitOfferError or StaleOfferError.
+    Each missing entry comes from the first list of segments in `sources` that contains the entry.
+    If the local log contains the donor's last applied entry, the local log is kept to its end.
+    Otherwise it is kept only up to `commit`; none of its entries after the donor's applied entry
+    could ever be committed. Raises UnfitOfferError or StaleOfferError.
     """
     start, segments = log.outline()
     first = offer.start.index + 1

@@ -48,8 +48,8 @@ class StagedFiles:
         return self.part(piece).with_suffix(f".{piece.stop}.{piece.name}")
 
     def pieces(self) -> list[Piece]:
-        """List the verified segments on disk, with the highest last entry first. This call
-        blocks.
+        """List the Raft log segment files in the staging directory that were completely copied from
+        another node and verified, newest first. This call blocks.
         """
         files, found = self._files, []
         for path in self.path.glob("*.*.*.segment"):
@@ -63,8 +63,8 @@ class StagedFiles:
 
 
 def read_offer_file(path: Path) -> Offer | None:
-    """Read an offer from a file, or return None if the file is missing or incomplete. This call
-    blocks.
+    """Read a saved list of the files that another node offered for copying, or return None if the
+    saved file is missing or incomplete. This call blocks.
     """
     try:
         return Offer.decode(path.read_bytes())

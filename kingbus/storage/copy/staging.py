@@ -33,14 +33,14 @@ from kingbus.storage.snapshot_files import decode_start_file
 from kingbus.storage.state_store import StateStore
 
 FSYNC_INTERVAL_BYTES: Final = 4 << 20
-"""A received file is synced after this many bytes, so that a commit's sync never waits behind more
-data.
+"""A file that is being copied from another node is synced after every this many bytes. More
+unsynced data would delay the syncs of the Raft log, and so delay commits.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class MissingRange:
-    """The part of an offered file that has yet to be fetched."""
+    """The byte range of a file that this node has yet to fetch from the node that it is copying."""
 
     name: str
     offset: int
@@ -58,10 +58,11 @@ class Staging:
     def __init__(
         self, data_dir: Path, offer: Offer, log: LogStore, *, keys: Keyring | None = None
     ) -> None:
-        """Plan the copy, and keep the usable files from earlier attempts.
+        """Plan which files to copy from another node, and keep any usable files from earlier
+        attempts.
 
-        `keys` are all the node's encryption keys, by default those of its log. Raises
-        UnfitOfferError if this member cannot use the offer.
+        `keys` are all of this node's encryption keys, by default those of its Raft log. Raises
+        UnfitOfferError if this node cannot use the offered files.
         """
         self._data_dir = data_dir
         self._offer = offer
@@ -78,15 +79,18 @@ class Staging:
             plan = make_plan(offer, log, commit, verified, offer.segments)
             can_trim = self._can_drop_purged_entries()
             if self._estimate_peak_disk_bytes(plan) > log.reserve_bytes and not can_trim:
-                # Reuse only the segments that are still offered, to save space. Segments from
-                # earlier attempts may overlap, or the sending node may have compacted them since.
+                # The copy would exceed `reserve-data-size`, so reuse only those previously fetched
+                # segment files that the other node still offers. The others may overlap, or be
+                # larger than the compacted versions that the node has now.
                 offered = set(map(self._staged.verified, offer.segments))
                 verified = [each for each in verified if self._staged.verified(each) in offered]
                 plan = make_plan(offer, log, commit, verified, offer.segments)
             self.total_bytes = offer.index_bytes + sum(each.size for each in plan.copied)
             self._check_usable(plan, log.keys if keys is None else keys)
             self.needs_trim = can_trim and bool(self._describe_space_shortage(plan))
-            """Whether `install.trim` must free disk space before the copy can begin."""
+            """Whether this node must first delete its database and its oldest Raft log entries
+            (`install.trim`), to make room for the copied files.
+            """
             if not self.needs_trim:
                 if lack := self._describe_space_shortage(plan):
                     raise UnfitOfferError(lack)
@@ -97,8 +101,6 @@ class Staging:
                     self._missing.append(newest)
                 log.reserve_temporary_space(self.total_bytes)
 
-    # Checking whether this member can use the offer
-
     def _check_usable(self, plan: Plan, keys: Keyring) -> None:
         offer, identity = self._offer, read_identity_file(self._data_dir)
         if identity is None or identity.cluster_id != offer.cluster_id:
@@ -106,8 +108,9 @@ class Staging:
         for piece in plan.copied:
             if (key_id := piece.header.key_id) and key_id not in keys:
                 raise UnfitOfferError(f"the donor's log needs the unknown cluster key {key_id}")
-        # Require the sending node's whole log to be encrypted if this node's log is. The copied
-        # database holds table names, which are encrypted only if the log entries are.
+        # If this node's Raft log is fully encrypted, require the same of all the other node's
+        # segments, even those that are not copied. The copied RocksDB database holds table names
+        # from all segments, and these names are encrypted only if their segment is.
         is_sealed = all(piece.header.key_id for piece in plan.own)
         gained = (*plan.copied, *offer.segments) if is_sealed else plan.copied
         if self._log.at_rest.key_id and not all(piece.header.key_id for piece in gained):
@@ -124,8 +127,8 @@ class Staging:
         )
 
     def _estimate_peak_disk_bytes(self, plan: Plan) -> int:
-        """Return the most disk space that log, database and copy take, before or after the
-        installation.
+        """Estimate the most disk space that this node's Raft log, its RocksDB database and the
+        files copied from another node take together, before or after the copy is installed.
         """
         own = sum(self._log.segment_sizes()[1][:-1])
         own += directory_bytes(self._data_dir / STATE_DIRECTORY)
@@ -143,14 +146,12 @@ class Staging:
             return f"the copy has {format_size(self.total_bytes)}, and {format_size(free)} is free"
         return ""
 
-    # Reusing files from earlier attempts
-
     def _reusable_segments(self) -> list[Piece]:
-        """Return the verified segments of earlier attempts that this offer can reuse.
+        """Return the Raft log segment files that an earlier, interrupted copy has fetched and
+        verified, and that this copy can reuse.
 
-        A segment is left out if it reaches back before the earlier donor's log start and this offer
-        begins earlier, because a repair may have emptied the entries that the earlier donor had
-        purged.
+        A repair may have blanked the entries that the earlier sending node had already purged. So a
+        segment that contains such entries is left out if the current copy needs them.
         """
         pieces, before = self._staged.pieces(), read_offer_file(self._staged.offer)
         if before is not None and before.start.index > self._offer.start.index:
@@ -195,13 +196,12 @@ class Staging:
             remove_tree(files, state / name)
         files.sync_directory(state)
 
-    # Receiving
-
     def wanted(self) -> MissingRange | None:
-        """Verify the fully received files, and return the next range to fetch.
+        """Return the next byte range to fetch from the node that is being copied, after verifying
+        all files that have arrived completely.
 
-        Returns None once the copy can be installed. Raises DamagedCopyError after removing a
-        damaged file; the other files stay.
+        Returns None once all files are there and can be installed. Raises DamagedCopyError after
+        removing a damaged file; the other files stay.
         """
         assert not self.needs_trim, "trim first"
         with storage_errors("store the copy"):
@@ -218,9 +218,11 @@ class Staging:
         return None
 
     def list_files_to_prefetch(self, files_max: int) -> list[MissingRange]:
-        """Return the files after the one that `wanted` returned, so that they can be prefetched.
+        """List up to `files_max` files that follow the file currently being copied, so that the
+        caller can fetch them ahead of time.
 
-        The list ends before a partly staged file, whose offset is only known once it is opened.
+        The list ends before any partly copied file, because the offset at which to resume is known
+        only once that file is opened.
         """
         following = islice(self._missing, 1, 1 + files_max)
         with storage_errors("store the copy"):
@@ -228,8 +230,8 @@ class Staging:
             return [MissingRange(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
-        """Store the next bytes of the file that `wanted` returned. Raises NoRoomError on a full
-        disk.
+        """Write the next received bytes of the file that is being copied from another node, as
+        requested by `wanted`. Raises NoRoomError if the disk is full.
         """
         file = self._missing[0]
         assert self._fd is not None and (name, offset) == (file.name, self._offset), (name, offset)
@@ -279,8 +281,6 @@ class Staging:
             raise
         self._synced = self._offset
 
-    # Verifying
-
     def _finish_received_file(self, file: Piece | IndexFile, fd: int) -> None:
         target = self._staged.state / file.name
         if isinstance(file, Piece):
@@ -291,7 +291,9 @@ class Staging:
                 self._close_file()
                 self._files.unlink(self._get_partial_path(file))
                 self.done_bytes -= file.size
-                if self._is_resumed:  # A local crash may have caused the damage, so fetch again.
+                # This file was resumed from an earlier attempt, so a crash on this node may have
+                # damaged it. Fetch the file again instead of blaming the sending node.
+                if self._is_resumed:
                     return
                 raise
         self._sync(file, fd)
@@ -307,8 +309,9 @@ class Staging:
         files, last = self._files, piece.stop - 1
         replay = SegmentScanner(files, fd, self._get_partial_path(piece), piece.header).run()
         index = replay.index
-        # Check the file's length as well as its last entry, because a repaired segment is padded
-        # with records that have the last entry's index and term.
+        # Check that the received segment file has both its last entry and its full length. The last
+        # entry alone is no proof, because a repaired segment is padded with records that have the
+        # same index and term as the last entry.
         is_short = index.last_index < last or replay.end < self._find_records_end_offset(piece, fd)
         if is_short or index.term(last) != self._offer.last_term(piece):
             raise DamagedCopyError(
@@ -349,11 +352,15 @@ class Staging:
         finally:
             self._remove_staged_database_files(
                 keep=keep
-            )  # Opening the database added files that are not durable.
+                # Remove the files that RocksDB created while opening the copy, because those files
+                # are not synced to disk.
+            )
 
 
 def discard(data_dir: Path) -> None:
-    """Remove the staging directory, unless its files are being installed. This call blocks."""
+    """Delete the directory in which files copied from another node are collected, unless the
+    installation of those files has begun. This call blocks.
+    """
     if not (data_dir / PENDING_OPERATIONS_FILE).exists():
         with storage_errors("remove the copy"):
             remove_tree(LocalFileSystem(), data_dir / COPY_DIRECTORY)

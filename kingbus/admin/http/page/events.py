@@ -15,8 +15,9 @@ from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
 PAGE_EVENTS_MAX: Final = 50
 OLD_SOURCE_LINES_MAX: Final = 10
-"""The most lines about former sources in a failover's steps, so that a flapping server cannot make
-the list endless.
+"""The most journal entries about former source servers that the status page shows in its timeline
+of the last failover. Without a limit, a server that keeps going up and down would flood the
+timeline.
 """
 _PROMOTION_SUBJECT_PATTERN: Final = re.compile(
     r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?"
@@ -53,8 +54,8 @@ _PAST_TENSE_BY_VERB: Final = {
     "store": "stored",
     "transfer": "transferred",
 }
-"""The past tense of the verbs that are shown as the user's own action. Any other verb is shown as
-"told kingbus to ...".
+"""The past tense of the verbs that begin API route summaries, for status page sentences such as
+"ana removed a member". For any other verb the page writes "ana told kingbus to ...".
 """
 _OBJECT_NAME_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
 """The request fields that name what a request is about. The status page shows the first of them
@@ -69,8 +70,8 @@ _ANONYMOUS_CALLER_LABELS: Final = {
 
 
 class Event(TypedDict):
-    """An event as the page shows it. `kind` is the journal entry's kind, or `change` or
-    `refusal`.
+    """One line in the status page's list of recent events. `kind` is `change` or `refusal` for an
+    audited admin request, and otherwise the journal entry's kind, such as `member` or `source`.
     """
 
     time: str
@@ -128,7 +129,10 @@ def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
 def _find_old_source_line_indexes(
     lines: Sequence[replies.JournalData], start: int, channel: str | None
 ) -> list[int]:
-    """Find the indexes, from `start` on, of the lines about a channel's former sources."""
+    """Return the indexes in `lines`, from `start` on, of the journal entries about servers that
+    were this channel's source before a failover. Entries about transactions undone on those servers
+    are included.
+    """
     later = list(enumerate(lines))[start:]
     addresses = {
         at: found["address"]

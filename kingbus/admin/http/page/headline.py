@@ -1,8 +1,8 @@
-"""Pure functions that compose the headline of the web page.
+"""Pure functions that compose the large headline of the status web page.
 
-The verdict stays `OK` while there are only warnings, because scripts rely on that. A person who
-sees a green OK reads no further, so the headline also reports a recent failover, and commits or
-failover that are no longer protected.
+The cluster's health verdict stays `OK` while there are only warnings, because scripts rely on that.
+But a person who sees a green OK reads no further, so the headline also reports a recent failover,
+commits that semi-sync no longer protects, and automatic failover that is not ready.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -62,8 +62,8 @@ def build_headline(verdict: Verdict, sites: Sequence[Site]) -> Headline:
 
 
 def _lost_protection_sentences(site: Site) -> Iterator[str]:
-    # Mention only reduced protection of commits, because in worse states the health verdict already
-    # says that commits wait or that there is no leader.
+    # Add this sentence only for the severities `warning` and `degraded`. In worse states the
+    # headline already says that commits are blocked or that the cluster has no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
         yield "Commits are not fully protected."
     if site["successor"]["severity"] != "ok":

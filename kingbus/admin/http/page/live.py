@@ -1,4 +1,6 @@
-"""The data of the page: the state of the whole cluster, collected once for all viewers."""
+"""Collects the cluster state that the status web page shows, once per refresh for all connected
+browsers.
+"""
 
 import json
 import time
@@ -43,13 +45,15 @@ _LIVE_SOURCE_STATUS_FIELDS: Final = (
     "tls",
     "current_gtid",
 )
-"""The fields of a source's status that `/live` sends. The page ignores the last two, which are kept
-for other clients.
+"""The fields of the replication status that the status page's data stream (`/live`) sends. The page
+itself ignores `tls` and `current_gtid`, which remain for scripts that read the stream.
 """
 
 
 class LivePageData:
-    """Collects the page's data and caches it as JSON for all viewers."""
+    """Collects the cluster state for the status web page, and caches it as JSON so that all
+    browsers share one collection.
+    """
 
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
@@ -59,8 +63,9 @@ class LivePageData:
         self._good_until = float("-inf")
 
     async def snapshot(self) -> bytes:
-        """Return the page's data as one JSON object. The identical object is returned until there
-        is new data.
+        """Return the cluster state for the status web page as encoded JSON, refreshing it if the
+        cache has expired. Until the next refresh the same bytes object is returned, so callers can
+        detect new data with `is`.
         """
         async with self._asking:
             if trio.current_time() >= self._good_until:
@@ -103,7 +108,9 @@ class LivePageData:
 
 
 def shown(examination: HealthCheckResult, now: float) -> dict[str, Any]:
-    """Build the page's data about the cluster's current state, as of the Unix time `now`."""
+    """Convert the result of a cluster health check into the data of the status web page: headline,
+    problems, sources, nodes and replicas. `now` is the current Unix time.
+    """
     report, verdict = examination.report, examination.verdict
     status, archive = report["cluster_status"], report["archive"]
     assert status is not None
@@ -145,7 +152,9 @@ def shown(examination: HealthCheckResult, now: float) -> dict[str, Any]:
 
 
 def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
-    """Build the keys that `/live` had in 0.2.0. The page no longer reads them, but scripts may."""
+    """Build the JSON keys that the status page's data stream (`/live`) had in kingbus 0.2.0. The
+    page no longer uses them, but users' scripts may.
+    """
     names = ReplicaNames.in_cluster(status)
     return {
         "warnings": [each.text for each in group_findings(findings)],
@@ -153,8 +162,8 @@ def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict
             {**each, "name": names.of(each)}
             for each in sorted(status["away"], key=cut_off_urgency_key)
         ],
-        # Always report 0 omitted replicas; the key remains for scripts, although the lists are no
-        # longer truncated.
+        # `left_out` used to count the replicas that were omitted from a truncated list. Lists are
+        # complete now, so the key is always 0 and remains only for scripts.
         "left_out": 0,
     }
 

@@ -9,8 +9,8 @@ from kingbus.pb.record_pb2 import FileRow
 
 
 class Reach(TypedDict):
-    """How far back stored files reach: the oldest file, its first event's Unix time, and the number
-    of files.
+    """How much binlog history is stored, for the status page: the oldest binlog file's name, the
+    Unix time of its first event, and the number of files.
     """
 
     oldest: str
@@ -19,7 +19,9 @@ class Reach(TypedDict):
 
 
 def log_file_range(channel: Channel) -> Reach | None:
-    """Return how far back the channel's log reaches, or None while the log has no file."""
+    """Return the oldest binlog file and the number of files that this node stores for a channel, or
+    None if it stores none.
+    """
     files = channel.relay.state.files
     return _build_file_range(files[0], len(files)) if files else None
 

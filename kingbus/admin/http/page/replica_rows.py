@@ -55,8 +55,8 @@ def build_replica_rows(
     def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
         name, left = names.of(replica), replica["seconds_until_cut_off"]
         return {
-            # Include all of the replica's fields, because `/live` has always sent them, although
-            # the page needs only a few.
+            # The status page needs only a few of the replica's fields. Send all of them anyway,
+            # because scripts that read the `/live` stream have always received them.
             **replica,
             "name": name,
             "uuid": replica["uuid"],
@@ -81,7 +81,9 @@ def build_replica_rows(
         state = replica_states.state_of_absent_replica(gone, archive)
         row = common(gone, state) | {"since": gone["last_seen"]}
         if gone["is_cut_off"] and state != "cut off":
-            # Show no countdown, because the purged files have not actually cut this replica off.
+            # The replica needs binlog files that were purged, but is not shown as cut off, for
+            # example because the archive serves them. Hide the countdown to the purge, which no
+            # longer applies.
             row["seconds_until_cut_off"] = None
         yield row
 
@@ -89,9 +91,11 @@ def build_replica_rows(
 def add_instance_addresses(
     rows: Iterable[Row], instances: Mapping[str, Iterable[InstanceData]]
 ) -> Iterator[Row]:
-    """Add the instance's address to each replica that is one of its channel's recorded `instances`.
+    """Add the key `instance` (the server's address) to each replica row that matches a database
+    server tracked for failover.
 
-    The topology diagram would otherwise show such a server twice.
+    The status page's topology diagram uses it to draw that server once, instead of once as a
+    replica and once as a failover candidate.
     """
     addresses = {
         (channel, each["identity"]): each["address"]

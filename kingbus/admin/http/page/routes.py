@@ -130,8 +130,9 @@ class _LiveEventStream(StreamedReply):
         with suppress(UnauthorizedError, ForbiddenError):
             await send_event(b"data: " + self._first)
             while trio.current_time() < end:
-                # Collecting the data takes seconds if a member hangs, and the page would conclude
-                # from the silence that this node is down. So a comment line is sent first.
+                # Send an SSE comment as a keep-alive before collecting the cluster's state. The
+                # collection takes seconds if another node hangs, and the browser would otherwise
+                # conclude that this node is down.
                 await send_event(b": asking")
                 if (data := await self._live.snapshot()) is not sent:
                     await send_event(b"data: " + data)

@@ -1,7 +1,8 @@
-"""Decides whether a logged value is the same under every definition that its column may have had.
+"""Decides whether a value in an old row event can be decoded safely although the column's former
+definition is partly unknown.
 
-Without full row metadata, a table map may lack a column's sign, character set and members. That
-does not matter for small numbers and for ASCII text.
+Without `binlog_row_metadata=FULL`, a table map event may lack a column's signedness, character set,
+and ENUM or SET members. Small non-negative numbers and ASCII text mean the same regardless.
 """
 
 from typing import Final
@@ -14,15 +15,17 @@ _NON_ASCII_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "sw
 
 
 def is_value_ambiguous(unknown: UnknownDefinition, literal: str) -> bool:
-    """Tell whether a value decoded with the current column definition could have meant another
-    value.
+    """Tell whether the logged value `literal` depends on the unknown part of its column's former
+    definition. For example, the byte 0xFF is 255 in an unsigned TINYINT, but -1 in a signed
+    TINYINT.
     """
     then = unknown.then
     if literal in {"", NULL}:
         return False
     if unknown.what is Unknown.MEMBERS:
         return not literal.startswith("0")
-    # An integer column may have become a DECIMAL, so ignore the fraction.
+    # If the column's former signedness is unknown, only values in the positive signed range are
+    # unambiguous. The literal may have a fraction, because the column may be a DECIMAL now.
     if unknown.what is Unknown.SIGN:
         return not 0 <= int(literal.partition(".")[0]) < 1 << INTEGER_BITS[then.type] - 1
     raw = bytes.fromhex(literal[2:-1]) if literal.startswith("X") else literal[1:-1].encode()

@@ -34,7 +34,9 @@ _LOSSLESS_TYPE_CHANGES: Final = frozenset({("float", "double"), ("date", "dateti
 
 
 def definition_from_table_map(column: Column, like: Definition) -> Definition:
-    """Build a column definition from a table map's column, taking missing details from `like`."""
+    """Reconstruct a column's former definition from its description in a table map event. Details
+    that the event lacks are taken from the definition `like`.
+    """
     words = [word for word, types in LOGGED_AS.items() if column.type in types]
     high, low = divmod(column.metadata, 256)
     charset, octets, precision, scale = like.charset, 0, like.precision, like.scale

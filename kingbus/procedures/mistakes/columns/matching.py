@@ -1,8 +1,8 @@
-"""Matches the columns of an old row image with the current columns, and checks that values
-survived.
+"""Matches the columns of an old row image in the binlog with the table's current columns, and
+checks that later ALTER TABLE statements did not change the stored values.
 
-The evidence is the table map, the current table definition, and the DDL in the table's schema
-history.
+The matching uses the table map event, the current table definition, and the DDL statements in
+between.
 """
 
 import re
@@ -60,11 +60,12 @@ def map_columns(
     defined: Sequence[Definition],
     only: Collection[str] = (),
 ) -> ColumnMap:
-    """Match the columns of a table map with the columns of the current table definition.
+    """Match the columns of an old table map event with the table's current columns, across the DDL
+    statements in between.
 
-    `mapped` comes from the start of the schema history `course`, and `defined` from its end. If
-    `only` is given, all other current columns are treated as dropped, so uncertainty about them is
-    ignored. Raises AlteredError, or InexactError for an unsupported type.
+    `mapped` is the table map, `course` holds the DDL statements, and `defined` is the current
+    definition. If `only` is given, all other current columns are treated as dropped, so uncertainty
+    about them is ignored. Raises AlteredError, or InexactError for an unsupported type.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
@@ -124,8 +125,6 @@ class _ColumnMatcher:
     def _make_altered_error(self, step: Step, reason: str) -> AlteredError:
         return AlteredError(f"{self._name} {step.doubt(reason)}")
 
-    # -- places -----------------------------------------------------------------------------
-
     def _find_former_column_order(self) -> tuple[list[ColumnHistory], ColumnOrder]:
         readings = {
             tuple(each and each.new.lower() for each in order): (columns, order)
@@ -150,8 +149,11 @@ class _ColumnMatcher:
         )
 
     def _match_columns_by_name(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
-        """Match columns by their names in the table map or CREATE TABLE, if DDL maps them to
-        today's names.
+        """Yield the table's former column order, taken from the column names in the table map event
+        or else in the logged CREATE TABLE.
+
+        The names are used only if applying the later DDL to them produces exactly the current
+        columns.
         """
         logged = [each.name for each in self._mapped.columns if each.is_named]
         for names in (logged, [each.name for each in self._course.former or ()]):
@@ -229,8 +231,6 @@ class _ColumnMatcher:
         # primary key makes its columns NOT NULL.
         now = self._current_definition(column)
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
-
-    # -- values -----------------------------------------------------------------------------
 
     def _former_definition(self, column: ColumnHistory | None, at: int) -> Definition:
         logged = self._mapped.columns[at]
@@ -328,8 +328,8 @@ class _ColumnMatcher:
     def _record_unknown_definitions(
         self, column: ColumnHistory, then: Definition, logged: Column, *, is_redefined: bool
     ) -> None:
-        """Record the parts of a column's former definition that neither the table map nor DDL
-        shows.
+        """Record which parts of a column's former definition, such as its signedness or character
+        set, neither the table map event nor the logged DDL reveals.
         """
         now, known = self._current_definition(column), self._course.known.get(column.old.lower())
         # Examine only the column's first redefinition, because the signs and ENUM members of later
@@ -407,8 +407,8 @@ class _ColumnMatcher:
 
 
 def _added_columns_are_last(columns: Sequence[ColumnHistory]) -> bool:
-    """Tell whether the columns added at the end of the table follow all columns that have not
-    moved.
+    """Tell whether a guessed column order is consistent with the table's DDL: among the columns
+    that were never moved, those added by ADD COLUMN must come after all original columns.
     """
     are_added = [not each.old for each in columns if not each.displaced_by]
     return are_added == sorted(are_added)

@@ -11,10 +11,14 @@ from typing import Final, TypeAlias
 from kingbus.statements.course import ColumnHistory
 
 MOVED_COLUMNS_MAX: Final = 8
-"""The maximum number of moved columns to try, because each such column doubles the work."""
+"""The maximum number of columns moved by ALTER TABLE for which the table's former column order is
+searched. Each moved column doubles the search time.
+"""
 
 ColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
-"""An order of columns, in which None stands for a column that was dropped or is irrelevant."""
+"""A table's former column order, as in an old table map event. None stands for a column that has
+been dropped since, or whose values are not needed.
+"""
 _ColumnSearchState: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
 """A state in the search for a table's former column order. It consists of the number of unmoved
 columns that have a position, the moved columns that still need a position, and the number of
@@ -27,8 +31,10 @@ def find_possible_column_orders(
     fits: Callable[[ColumnHistory, int], bool],
     matters: Callable[[ColumnHistory], bool] = bool,
 ) -> list[ColumnOrder]:
-    """Return up to two possible former orders of `columns`, which are given in their current
-    order.
+    """Find the orders that a table's `columns` may have had before ALTER TABLE moved or dropped
+    some of them. `fits` tells whether a column matches the type that was logged at a position.
+
+    At most two orders are returned, which is enough to show that the order is ambiguous.
     """
     fixed = [each for each in columns if not each.displaced_by]
     moved = frozenset(each for each in columns if each.displaced_by and each.new)

@@ -1,6 +1,7 @@
-"""Rewrites the literals of a column's former type in the notation of its current type.
+"""Rewrites SQL literals from old row events in the notation of the column's current, wider type.
 
-Rows are followed through the log by comparing literals, so 1.50 must not differ from 1.5000.
+Rows are followed through the binlog by comparing their literals as text. So after DECIMAL(5,2) has
+become DECIMAL(7,4), the old value 1.50 must be written as 1.5000.
 """
 
 import re

@@ -14,7 +14,12 @@ from kingbus.statements.course import SchemaHistory, trace_column_changes
 def added_time_column_values(
     course: SchemaHistory, timeline: DdlTimeline
 ) -> Iterator[tuple[str, str]]:
-    """Yield the current name of each added time column, with SQL for its value in a UTC session."""
+    """Yield the name of each DATETIME or TIMESTAMP column that ALTER TABLE added, with an SQL
+    expression for the value that existing rows received.
+
+    For DEFAULT CURRENT_TIMESTAMP that is the time of the ALTER TABLE. The expression is meant for a
+    session whose time zone is UTC.
+    """
     for column in trace_column_changes(course.steps):
         if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
             continue

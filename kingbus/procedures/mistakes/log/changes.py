@@ -1,4 +1,5 @@
-"""Computes the net change of each row of a table, however often the mistake changed the row.
+"""Reduces all changes that the transactions to undo (the "mistake") made to a row to one net
+change, from the first before-image to the last after-image.
 
 A row image is a list of SQL literals, with "" for a value that was not logged. The rows are kept in
 a temporary SQLite database, which moves to disk when it outgrows its cache.
@@ -18,8 +19,9 @@ from kingbus.rows.exact_rows import RowImage, Rows
 Step = tuple[RowImage, RowImage]
 """The images of a row before and after one change. An image is empty if the row does not exist."""
 NumberedRowChanges = tuple[int, list[Step]]
-"""A list of row changes with its position in the binlog, which is given as the number of
-transactions to undo that have begun up to that position.
+"""A list of row changes, paired with their position in the binlog. The position is the number of
+transactions to undo that had begun by then, which allows merging these changes with those of other
+transactions.
 """
 
 _CREATE_OLD_KEY_INDEX_SQL: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
@@ -35,37 +37,43 @@ class LaterRowChange(NamedTuple):
 
 
 class UndoRowChange(LaterRowChange):
-    """A row change made by an earlier undo.
+    """A row change that an earlier run of `kingbus recover undo` made.
 
-    If the change returns a row to the state that the mistake left, it does not count as a
-    deliberate rewrite.
+    Such a change may put a row back to the values that the transactions being undone now had left.
+    The row then counts as untouched, rather than as deliberately rewritten by an application.
     """
 
     __slots__ = ()
 
 
 class LaterOutcome(IntEnum):
-    """The effect of later transactions on a row that the mistake changed."""
+    """How later transactions have affected a row that `kingbus recover undo` is about to
+    restore.
+    """
 
     LEFT = 0
     """Later transactions did not change the row, or changed only columns that the undo does not
     restore.
     """
     REWRITTEN = 1
-    """The row was changed again. If it now looks as the mistake left it, a later transaction did
-    that.
+    """A later transaction changed the row again. Even if the row now has the values that the
+    transactions to undo wrote, the later transaction set those values.
     """
     MOVED = 2
-    """The row still exists, but under a key that does not occur in the mistake."""
+    """A later transaction gave the row a new primary key value, which occurs nowhere in the
+    transactions to undo.
+    """
     ADOPTED = 3
-    """The row's former parent has lost its key, which may now belong to another parent row."""
+    """The parent row that this row referred to through a foreign key no longer has that key value,
+    so the restored row might point to a different parent.
+    """
 
 
 class Change(NamedTuple):
-    """The net change of one row: `former` is its image before the mistake, and `left` the image
-    after.
+    """The net effect of the transactions to undo on one row. `former` is the row's image before
+    those transactions, and `left` its image after them.
 
-    An image is empty if the row does not exist.
+    An image is empty if the row did not exist at that time.
     """
 
     former: RowImage
@@ -79,10 +87,12 @@ class Change(NamedTuple):
     columns instead of only the changed columns.
     """
     copies: int = 1
-    """In a table without a key, the number of equal rows, each of which has its own `Change`."""
+    """In a table without a unique key, how many identical rows were added or removed. Each of those
+    rows gets its own `Change`.
+    """
     copy: int = 0
-    """In a table without a key, the index of this row among the identical rows that the mistake
-    added or removed.
+    """In a table without a unique key, the index of this row among the identical rows that the
+    transactions to undo added or removed.
     """
     fate: int = LaterOutcome.LEFT
     is_tied: bool = False
@@ -150,12 +160,12 @@ class KeyedRowTracker:
 
     def __init__(self, key: Sequence[int], clocks: Collection[int] = ()) -> None:
         self.is_entangled = False
-        """Whether rows have taken each other's keys, so that skipping one would lose or duplicate
-        another.
+        """Whether the transactions to undo passed primary key values from one row to another, as in
+        a swap. Restoring only some of those rows would then lose or duplicate a row.
         """
         self.reused = ""
-        """The key of a deleted row that another row has since used and given up, or an empty
-        string.
+        """The primary key of a row that the transactions to undo deleted, if a later transaction
+        used that key for another row and then released it. Otherwise an empty string.
         """
         self._key = key
         self._clocks = clocks
@@ -167,8 +177,8 @@ class KeyedRowTracker:
         """
         with closing(open_temporary_sqlite()) as rows:
             self._has_later = False
-            # Track three key values for each row: `old` from before the mistake, `new` from after
-            # the mistake, and `now` from after the later transactions.
+            # Track three primary key values for each row: `old` from before the transactions to
+            # undo, `new` from after them, and `now` from after all later transactions.
             rows.execute(
                 "CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate, written)"
             )
@@ -265,11 +275,11 @@ class KeyedRowTracker:
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
     def _read_net_changes(self, rows: sqlite3.Connection) -> Iterator[Change]:
-        """Yield the net changes. If a key passed from one row to another, yield one change for the
-        key.
+        """Yield the net row changes that were collected in the SQLite database `rows`.
 
-        Otherwise nothing would show whether two rows that swapped keys have already been swapped
-        back.
+        If a primary key value passed from one row to another, yield a single change that replaces
+        the row under that key. With one change per row, a repeated undo could not tell whether two
+        rows that swapped keys have already been swapped back.
         """
         for former, left, is_broken, fate, written, heir, heirs_fate, is_heir in rows.execute(
             "SELECT r.former, r.latter, r.broken, r.fate, r.written OR IFNULL(h.written, 0),"

@@ -1,4 +1,8 @@
-"""Finds added columns that were computed from other columns, and so perhaps from wrong values."""
+"""Finds columns that a later ALTER TABLE added and computed from other columns.
+
+If the transactions to undo had damaged those other columns, the added column holds wrong values
+that an undo cannot repair.
+"""
 
 import re
 from collections.abc import Iterator

@@ -24,11 +24,11 @@ rules.
 
 
 def drops_no_cascading_key(timeline: DdlTimeline, point: int, parents: Collection[Table]) -> bool:
-    """Tell whether the DDL at `point` certainly dropped no foreign key that cascaded from
-    `parents`.
+    """Tell whether the DDL statement at index `point` certainly dropped no foreign key that
+    cascaded deletes from the tables `parents`.
 
-    The proof needs the table's whole history since its CREATE TABLE, unless the statement only
-    rebuilds keys.
+    Proving that requires all DDL of the altered table since its CREATE TABLE, unless the statement
+    merely recreates its foreign keys, as pt-online-schema-change does.
     """
     statement = timeline.ddl[point].statement
     if statement.has_unknown_tables or not statement.tables:
@@ -56,8 +56,9 @@ def had_no_cascading_key(
 
 
 def find_replaced_tables(timeline: DdlTimeline) -> Iterator[Table]:
-    """Yield the tables that were dropped since, with their foreign keys, and replaced by a renamed
-    table.
+    """Yield each table that was dropped after the unwanted transactions and replaced by renaming
+    another table to its name, as an online schema change does. The original table's foreign keys
+    are gone with it.
     """
     renames = (pair for ddl in timeline.ddl[timeline.start :] for pair in ddl.statement.renames)
     for table in dict.fromkeys(Table(new.db, new.table) for _, new in renames):
@@ -80,7 +81,8 @@ def may_have_had_foreign_key(
     if own is None or theirs is None:
         return True
     if child == parent.table and len(parent.key) == 1:
-        # Neither the table's own key nor a foreign key to another table can be a self-reference.
+        # When looking for a former foreign key from a table to itself, rule out the primary key
+        # column and the columns that refer to other tables. They are indexed for another reason.
         others = [key.columns for key in parent.parents if key.parent != child]
         own = {name: it for name, it in own.items() if (name,) not in (parent.key, *others)}
     return not set(own.values()).isdisjoint(theirs.values())
@@ -115,7 +117,9 @@ def foreign_keys_added_after(timeline: DdlTimeline, point: int, keys: Sequence[F
 
     def is_added(key: ForeignKey) -> bool:
         child = timeline.former(key.child, point)
-        # A table that took another table's name may be a copy of that table, including its keys.
+        # The child table did not exist yet at `point`, so its foreign key counts as added later.
+        # That does not hold if the table has taken over an older table's name, because it may be a
+        # copy of that table and its foreign keys.
         if child is None:
             return timeline.tables.name_at(key.child, point, point) is None
         parent = re.escape(key.parent.name)
@@ -134,8 +138,8 @@ def foreign_keys_added_after(timeline: DdlTimeline, point: int, keys: Sequence[F
 
 
 def _only_rebuilds_foreign_keys(timeline: DdlTimeline, point: int) -> bool:
-    """Tell whether the statement only moves foreign keys from a swapped-out table to its
-    replacement.
+    """Tell whether the DDL statement at index `point` only drops and recreates foreign keys so that
+    they refer to a parent table that pt-online-schema-change has just swapped in.
     """
     text, history = timeline.ddl[point].statement.text, timeline.tables
     parents = [

@@ -1,4 +1,6 @@
-"""Reads the GTIDs, times and order of the transactions that a search has found."""
+"""Helper functions that extract GTIDs and commit times from the results of a binlog search (`GET
+/binlog/find`), and compare the order of two found transactions.
+"""
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime

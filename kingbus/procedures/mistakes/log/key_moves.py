@@ -95,10 +95,11 @@ def key_values_of_image(image: RowImage, places: Sequence[int]) -> Key:
 def _parent_table_row_events(
     key: ForeignKey, mistake: Mistake, later: LaterLog
 ) -> Iterator[tuple[RowEventRun, KeyChanger]]:
-    """Yield the parent table's row events in log order, each with the kind of transaction that
-    logged it.
+    """Yield the row events of a foreign key's parent table in binlog order. Each comes with its
+    origin: a transaction to undo, an earlier undo, or any other transaction.
 
-    A mistake that only deletes cannot give a key to another row, so its events are not read again.
+    If the transactions to undo only deleted from the parent table, their events are skipped,
+    because a delete cannot give a key value to another row.
     """
     use = mistake.uses.get(key.parent)
     own = mistake.runs(key.parent) if use and use.kinds != {DELETE} else ()

@@ -15,8 +15,10 @@ _WEIGHT_QUERY_BYTES: Final = 1 << 16
 
 
 class KeyNormalizer:
-    """Computes comparable forms of keys on these columns. It queries the server only for text
-    columns.
+    """Converts the values of a key's `columns` to strings that are equal whenever the database
+    server considers the values equal.
+
+    For CHAR and VARCHAR columns, the server is queried for the collation weights.
     """
 
     def __init__(self, columns: Sequence[Definition], ask: QueryFunction) -> None:

@@ -1,4 +1,6 @@
-"""Reads the full DDL statements around a mistake, of which a search returns only the beginning."""
+"""Reads the full text of DDL statements from their binlog events, because a binlog search returns
+only the beginning of each statement.
+"""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -43,7 +45,9 @@ class LoggedDdl(NamedTuple):
 
 
 class DdlStatementReader(TransactionReader):
-    """Collects the DDL statements of the transactions `found`."""
+    """Parses the binlog events of the transactions in `found`, and collects their DDL statements in
+    the list `logged`.
+    """
 
     def __init__(self, found: Iterable[FoundTransaction]) -> None:
         super().__init__()

@@ -1,7 +1,8 @@
-"""Records what later transactions have done to the mistake's tables and their parent tables.
+"""For `kingbus recover undo`, records how later transactions changed the affected tables and their
+foreign key parents.
 
-The current values alone cannot show that a row has another key now, or that it is a different row
-with the same values.
+The binlog is needed for this, because a table's current contents cannot show that a row has another
+primary key now, or that it is a different row with the same values.
 """
 
 from collections.abc import Iterable, Iterator
@@ -47,8 +48,8 @@ class LaterLog:
     """
 
     def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
-        """Choose the tables to watch. `keys` are the foreign keys from the mistake's tables to
-        their parents.
+        """Decide which tables' later changes to collect: the tables that the transactions to undo
+        (`mistake`) changed, and their parent tables through the foreign keys `keys`.
         """
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
         """The tables whose later changes are collected. Each value is the number, counted from 1,
@@ -67,8 +68,9 @@ class LaterLog:
         self._mistake = mistake
         self._spool = mistake.spool
         self._begun = self._spool.size
-        # This list holds offsets in the temporary file of row events: first where the later
-        # transactions start, then the start and the end of each earlier undo.
+        # This list holds offsets in the temporary file of row events. The first marks where the
+        # later transactions start, and each following pair encloses the events of one earlier
+        # `kingbus recover undo`.
         self._borders = [self._begun]
         self._ends: dict[Table, int] = {}
         self._detours = IndirectWrites()
@@ -79,12 +81,17 @@ class LaterLog:
 
     @property
     def names(self) -> set[Table]:
-        """All names that the watched tables have had."""
+        """The current and all former names of the tables whose later changes are collected, since
+        the binlog refers to a renamed table by its old name.
+        """
         return {*self.tables}.union(*map(self._timeline.tables.names, self.tables))
 
     @property
     def proves_no_earlier_undo(self) -> bool:
-        """Whether the later log proves that no undo has changed the watched tables."""
+        """Whether it is certain that `kingbus recover undo` has not changed these tables before.
+        That requires having read the whole binlog since the transactions to undo without finding
+        row events of an undo.
+        """
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
     def check_indirect_writes(self, catalogue: Catalogue) -> None:

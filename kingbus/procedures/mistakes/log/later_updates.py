@@ -45,10 +45,11 @@ class _Transaction:
 
 
 class LaterUpdateClassifier(TransactionReader):
-    """Classifies the later updates of one table. `watched` lists the columns that DDL has changed.
+    """Reads the UPDATE transactions of one table, and detects those that look like a data
+    migration. `watched` lists the columns that DDL has recently added or changed.
 
-    Each of `backfill`, `single` and `bulk` is the GTID of the first transaction of its kind, with
-    the columns that the transaction changed.
+    The attributes `backfill`, `single` and `bulk` each hold the GTID of the first transaction of
+    that kind, with the columns that it changed.
     """
 
     def __init__(
@@ -82,7 +83,9 @@ class LaterUpdateClassifier(TransactionReader):
         return bool(self.backfill if self._watched else self.bulk)
 
     def end(self) -> None:
-        """End the transaction, and classify it unless it was an undo."""
+        """Finish reading a transaction, and record whether it looks like a backfill or a bulk
+        update. Transactions written by `kingbus recover undo` are ignored.
+        """
         super().end()
         current, self._current = self._current, _Transaction()
         if current.is_undo:
@@ -136,7 +139,8 @@ class LaterUpdateClassifier(TransactionReader):
             and _little_endian_integer(after[at]) != _little_endian_integer(before.get(at)) + 1
             for at in places
         )
-        # The key is unknown, so a row is recognized by the values that its last update left.
+        # The table's primary key is not known here. So recognize repeated updates of one row by
+        # matching each before-image with the after-image of an earlier update.
         old = hash(tuple(before.values()))
         if watched or old in self._identities:
             row = self._identities.pop(old, old)

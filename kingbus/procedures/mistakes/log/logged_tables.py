@@ -1,4 +1,6 @@
-"""Decodes the mistake's rows of one table into SQL literals for the table's current columns."""
+"""Decodes the row events of one table for `kingbus recover undo`, producing SQL literals that fit
+the table's current columns.
+"""
 
 import heapq
 import re
@@ -90,7 +92,9 @@ class TableChangeDecoder:
         rows.
         """
         self.added = [at for at, place in enumerate(self._kept) if place in first.added]
-        """The indexes of the columns added since the mistake began, which older row images lack."""
+        """The indexes of the columns that ALTER TABLE added after the first transaction to undo.
+        Row images from before that ALTER TABLE have no values for these columns.
+        """
         self.course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
         self.is_migrated = self.course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
@@ -110,20 +114,22 @@ class TableChangeDecoder:
         self.named = self.key or stored[:_ROW_LABEL_COLUMNS_MAX]
         """The indexes of the columns that identify a row in a report."""
         self.new_rows = InsertedRowTracker(self.key, self.named, limit)
-        """The rows that other transactions have inserted since the mistake. The attribute is filled
-        once `changes` has run, or once `frees_keys_later` has returned False.
+        """Tracks the rows that other transactions inserted into the table after the transactions to
+        undo. The result is complete once `changes` has run, or once `frees_keys_later` has returned
+        False.
         """
         self.clocks = {at for at, each in enumerate(self.columns) if _is_updated_at_column(each)}
         self.clocks -= set(self.key)
         self.rows = KeyedRowTracker(self.key, self.clocks)
         self.updated: dict[str, bool] = {}
-        """The updated columns that a foreign key refers to, each with whether an update set it to
-        NULL. The method `changes` fills this dictionary.
+        """The columns that the transactions to undo updated and that a child table's foreign key
+        refers to. Each maps to whether an update set the column to NULL. The method `changes` fills
+        this dictionary.
         """
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeyTracker] = []
-        """One tracker for each parent table that has changed since the mistake. A tracker detects
-        whether a referenced key now belongs to a different parent row.
+        """One tracker for each foreign key whose parent table was changed after the transactions to
+        undo. A tracker detects whether a referenced key now belongs to a different parent row.
         """
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
@@ -137,7 +143,9 @@ class TableChangeDecoder:
 
     @property
     def unread(self) -> dict[Table, str]:
-        """For each relevant table whose later changes could not be read, the reason."""
+        """Map this table and its parent tables to the reason why their later changes could not be
+        read from the binlog. Tables that were read completely are omitted.
+        """
         reasons = [(each.key.parent, each.unread) for each in self.parents]
         reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
         return {table: why for table, why in reasons if why}
@@ -156,7 +164,9 @@ class TableChangeDecoder:
         return literal or constant
 
     def former_rows(self) -> Iterator[dict[str, str]]:
-        """Yield the rows that the mistake deleted or updated, as literals by column name."""
+        """Yield the former values of each row that the transactions to undo deleted or updated, as
+        a dictionary from column name to SQL literal.
+        """
         names = [column.name for column in self.columns]
         changes = self.changes(lambda _: None)
         return (dict(zip(names, it.former, strict=True)) for it in changes if it.former)
@@ -187,7 +197,9 @@ class TableChangeDecoder:
                 yield each
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """Iterate over every row change of the mistake, oldest first."""
+        """Iterate over the before-image and after-image of every row change that the transactions
+        to undo made in this table, oldest first.
+        """
         return chain.from_iterable(steps for _, steps in self._decode_mistake_changes(advance))
 
     def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
@@ -245,8 +257,10 @@ class TableChangeDecoder:
     def _row_changes_of_later_event(
         self, run: RowEventRun, *sides: list[RowImage]
     ) -> Iterator[Step]:
-        """Yield the row changes of a later event. They are not undone, so only their keys must be
-        known.
+        """Yield the row changes of a row event that is not being undone.
+
+        Only the key columns must be present in its row images. If they are missing, the table's
+        later changes are marked as unreadable.
         """
         step = UndoRowChange if run.is_undo else LaterRowChange
         for before, after in zip_longest(*sides, fillvalue=RowImage()):
@@ -327,8 +341,8 @@ class TableChangeDecoder:
 
 
 def _is_updated_at_column(column: ExactColumn) -> bool:
-    """Tell whether every update sets this column to the time, so that a newer value is no
-    conflict.
+    """Tell whether a column is an "updated at" timestamp, which every UPDATE sets. A newer value in
+    such a column does not count as a conflict with an undo.
     """
     is_time = column.type in {"datetime", "timestamp"}
     return column.updates_itself or (

@@ -1,4 +1,6 @@
-"""Takes the transactions to undo as a stream of bytes, and keeps their row events in a file."""
+"""Parses the binlog events of the transactions that `kingbus recover undo` is to revert, and stores
+their row events in a temporary file.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -27,7 +29,9 @@ later set it, unless `innodb_native_foreign_keys` is on.
 
 @dataclass(slots=True)
 class TableChanges:
-    """A summary of how the mistake has changed one table."""
+    """A summary of how the transactions to undo changed one table: their GTIDs, the kinds of row
+    changes, and where the row events are stored.
+    """
 
     gtids: list[str] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
@@ -84,12 +88,16 @@ class Mistake(TransactionReader):
         self.spool.begin(self.points[-1])
 
     def course(self, table: Table) -> SchemaHistory:
-        """Return a table's schema history since the mistake first changed the table."""
+        """Return the DDL history of a table, starting at the first transaction to undo that changed
+        the table.
+        """
         use = self.uses[table]
         return self.timeline.course(use.names[use.point], use.point)
 
     def runs(self, table: Table) -> Iterator[RowEventRun]:
-        """Iterate over the mistake's row events for a table, oldest first."""
+        """Iterate over the row events that the transactions to undo logged for `table`, in groups
+        and oldest first.
+        """
         use = self.uses[table]
         return self.spool.runs(table, use.start, use.end)
 

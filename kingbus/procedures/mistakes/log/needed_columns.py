@@ -37,7 +37,8 @@ def skip_uncertain_columns(
     needed.update(name for key in shape.parents for name in key.columns)
     for column in trace_column_changes(course.steps):
         if any(spec.is_generated for _, spec in column.specs):
-            # The column may have been computed from the mistake's wrong values.
+            # Always decode a column that DDL has defined as generated, because its values may have
+            # been computed from the wrong values that are being undone.
             needed.add(column.new.lower())
     names = [each.name.lower() for each in shape.columns if not each.is_hidden]
     only = tuple(name for name in names if name in needed or are_certain(name))

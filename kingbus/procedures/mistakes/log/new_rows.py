@@ -1,6 +1,8 @@
-"""Tracks the rows that were inserted into a table since the mistake and still exist.
+"""For `kingbus recover undo`, tracks the rows that were inserted into a table after the
+transactions to undo, and that still exist.
 
-Such a row may be a deleted row that the application has recreated under a new key.
+Such a row may be a deleted row that the application has recreated under a new key, which the undo
+would then duplicate.
 """
 
 import hashlib
@@ -29,8 +31,8 @@ class InsertedRowTracker:
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
         self.count = 0
         self.first: list[RowImage] = []
-        """The identifying values of the oldest rows that were inserted since the mistake, which the
-        report lists.
+        """The identifying values of the oldest rows that were inserted after the transactions to
+        undo. The undo's report lists these rows.
         """
         self._key = key
         self._named = named
@@ -56,7 +58,8 @@ class InsertedRowTracker:
         if texts[0] == texts[1]:
             return
         old, new = (text and hashlib.sha256(text.encode()).digest() for text in texts)
-        # A row that an earlier undo inserted does not count as new.
+        # A row that an earlier `kingbus recover undo` inserted is a restored row, and does not
+        # count as newly inserted.
         is_new = (
             rows.execute(_DELETE_NEW_ROW_SQL, (old,)).rowcount
             if old

@@ -22,11 +22,12 @@ from kingbus.servers.foreign_keys import ForeignKey
 
 _KEY_CHANGES_PER_BATCH: Final = 1000
 
-# This SQLite table records when each key of the parent table last changed its owner. Times are
-# counted in transactions to undo. `taken` is when other transactions gave the key to a row, `freed`
-# is when they removed it from the row that `mark` identifies, and `lent` is when the mistake or an
-# undo gave it to a row. `moved` is like `taken`, but for a row that had another key before and may
-# have brought its children along.
+# This temporary SQLite table records when each key value of a foreign key's parent table last
+# passed to another row. A time is the number of transactions to undo that had begun by then.
+# `taken` is when another transaction gave the key to a row, and `freed` is when another transaction
+# removed the key from the row that `mark` identifies. `lent` is when a transaction to undo, or an
+# earlier undo, gave the key to a row. `moved` is like `taken`, but for a row whose key was updated,
+# so that its child rows may have followed by cascade.
 _CREATE_KEY_HISTORY_SQL: Final = (
     "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
     " lent DEFAULT 0, moved DEFAULT 0) WITHOUT ROWID"
@@ -40,8 +41,9 @@ _SET_KEY_ASSIGNED_SQL: Final = {
         " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
     ),
 }
-# This statement ignores a parent key that was deleted but not reused, because the foreign key check
-# reports a missing parent.
+# This statement records a child row's former parent key if that key has since passed to another
+# parent row. A key that was deleted but not reused is ignored, because the server's foreign key
+# check reports a missing parent anyway.
 _RECORD_FORMER_PARENT_SQL: Final = (
     "INSERT OR IGNORE INTO noted SELECT ?1, MAX(taken, freed) >= ?3 FROM history"
     " WHERE weight = ?2 AND (taken OR lent) AND MAX(taken, freed, lent) >= ?3"
@@ -78,8 +80,8 @@ class ParentKeyTracker:
         parent row.
         """
         self.needs_parents_undone = False
-        """Whether a row gets its original parent back only if the parent table's rows are undone
-        too.
+        """Whether some restored child row would refer to its original parent row only if the
+        changes to the parent table are undone as well.
         """
         self.unread = ""
         """The reason why the parent table's changes could not be read from the binlog. It is empty
@@ -95,8 +97,8 @@ class ParentKeyTracker:
             self._keys.close()
 
     def note(self, turns: Sequence[NumberedRowChanges]) -> None:
-        """Record the parent keys that the child rows referred to when the mistake changed them.
-        Pass the row changes oldest first.
+        """Record which parent keys the child table's rows referred to before the transactions to
+        undo changed those rows. Pass the row changes oldest first.
         """
         dropped = [
             (key, turn)
@@ -122,17 +124,18 @@ class ParentKeyTracker:
             self.is_in_doubt |= self._open_key_history().executemany(statement, rows).rowcount > 0
 
     def has_lost_parent(self, step: Step) -> bool:
-        """Tell whether the former parent of a row to restore no longer has its key, and update
-        `needs_parents_undone`.
+        """Tell whether a child row, once restored, would refer to a key that no longer belongs to
+        its original parent row. Also update `needs_parents_undone`.
 
-        `step` is the net change of a row whose individual changes were given to `note`.
+        `step` is the row's net change. Its individual changes must have been passed to `note`
+        before.
         """
         if not self.is_in_doubt:
             return False
         held = "\t".join(key_values_of_image(step[1], self._places))
         if self._open_key_history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
-            # A cascade has changed keys in the child table, so the row that now has this key may
-            # belong to another parent.
+            # An ON UPDATE CASCADE has changed primary keys in the child table without logging that.
+            # The child row that now has this key may therefore belong to a different parent.
             return True
         query, key = (
             "SELECT is_lost FROM noted WHERE key = ?",
@@ -176,8 +179,8 @@ class ParentKeyTracker:
             old, new = weights.get(each.old), weights.get(each.new)
             if old == new:  # Only the spelling changed; the keys are equal under the collation.
                 continue
-            # A row that regains its key is recognized by the key that it had in between, or by its
-            # values.
+            # When a parent row loses its key, remember the row's new key, or the hash of its values
+            # if it was deleted. That identifies the row if it later gets its old key back.
             if old and each.mover is KeyChanger.OTHERS:
                 change(_SET_KEY_FREED_SQL, weight=old, turn=each.turn, mark=new or each.digest)
             if old and new and each.mover is KeyChanger.OTHERS:

@@ -1,4 +1,6 @@
-"""Keeps row events in a file, so that memory does not grow with their number."""
+"""Stores binlog row events in a temporary file, so that undoing a large transaction does not need
+much memory.
+"""
 
 from collections.abc import Iterable, Iterator
 from struct import Struct

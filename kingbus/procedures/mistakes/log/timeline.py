@@ -13,10 +13,10 @@ from kingbus.statements.statement import Table
 
 
 class DdlTimeline:
-    """The DDL statements around a mistake, in log order.
+    """The DDL statements that ran before, between and after the unwanted transactions, in binlog
+    order. The timeline is used to follow tables through renames and alterations.
 
-    A point is a position between two statements, numbered as in the `TableHistory` in `tables`. In
-    a timeline without DDL, no table ever changes.
+    A `point` is a position between two statements, given as the number of statements before it.
     """
 
     def __init__(self, logged: Iterable[LoggedDdl] = (), *, ignores_case: bool = False) -> None:

@@ -35,7 +35,9 @@ class TransactionReader:
         self._maps.clear()
 
     def take(self, data: bytes) -> None:
-        """Take the next bytes of the transaction. They may end within an event."""
+        """Parse the next chunk of the current transaction's binlog bytes. A chunk may end in the
+        middle of an event.
+        """
         self._cutter.take(data)
 
     def end(self) -> None:

@@ -186,8 +186,9 @@ class MariaDBSets(ServerSets):
             had = executed.only(writers)
             common = Position.of(had.intersect(has)).end_of(key)
             for writer, _, first, end in had.subtract(has).runs():
-                # If the server does not list this server id, count only numbers after the common
-                # part, because a restored backup omits the server ids that wrote before it.
+                # A server restored from a backup does not list the server ids that wrote before the
+                # backup. So for an unlisted server id, count only sequence numbers after the last
+                # one that the server shares with the relay.
                 begin = first if writer in has.uuids() else max(first, common + 1)
                 if begin <= end:
                     found.add(writer, "", begin, end)

@@ -18,7 +18,9 @@ from kingbus.state.choice import select_gtids_written_by
 Gtid: TypeAlias = tuple[bytes, str, int]
 
 COMPARED_TRANSACTIONS_MAX: Final = 12
-"""The most transactions to compare. Each needs a separate dump, for which a server reads a file."""
+"""The maximum number of transactions whose content is compared between a database server and the
+relay. Each comparison needs its own binlog dump, for which the server must read a binlog file.
+"""
 
 
 def filter_gtids_of_server(info: SourceInfo, gtids: GtidSet) -> GtidSet:
@@ -44,23 +46,24 @@ class ServerSets(ABC):
     def __init__(self, info: SourceInfo) -> None:
         self.info = info
 
-    # -- what only the relay has --------------------------------------------------------------
+    # The following methods find transactions that the relay has and the database server lacks.
 
     @abstractmethod
     def lacking(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
-        """Return the relay's transactions that the server lacks, by the test that the server
-        applies to a connecting replica.
+        """Return the relay's transactions that the database server lacks. The test is the one that
+        the server itself uses to decide whether a connecting replica is ahead of it.
         """
 
     @abstractmethod
     def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
-        """Return the transactions that a new source lacks in addition to those that `lacking`
-        finds.
+        """Return the relay's transactions that a new source lacks, but that `lacking` misses. This
+        happens only on MariaDB, whose own position check ignores unknown GTID domains and skipped
+        numbers.
 
-        `purged` are the GTIDs for which the relay has no files, and `domains` are the domains that
-        the last source has not deleted.
+        `purged` are the GTIDs for which the relay has no binlog files, and `domains` are the GTID
+        domains that the last source has not deleted.
         """
 
     @abstractmethod
@@ -71,14 +74,17 @@ class ServerSets(ABC):
         source: ReceiverSession | None,
         position: Position | None,
     ) -> bool:
-        """Return whether the server has all transactions that came after `lacks`, so that it will
-        never get the missing ones.
+        """Return whether the server already has all of the relay's transactions that follow the
+        missing transactions `lacks`. In that case replication will never deliver the missing ones.
         """
 
     @abstractmethod
     def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
-        """Return the server's transactions that it could no longer send to the relay once it had
-        applied the transactions in `lacks`.
+        """Return the transactions that only the server has, and that would never reach the relay if
+        the server first applied its missing transactions `lacks`.
+
+        This happens on MariaDB, which sends only the events that follow the relay's GTID position
+        in its binary log.
         """
 
     def find_irrecoverable_gtids(
@@ -107,7 +113,7 @@ class ServerSets(ABC):
         transactions.
         """
 
-    # -- what only the server has -------------------------------------------------------------
+    # The following methods find transactions that the database server has and the relay lacks.
 
     @abstractmethod
     def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
@@ -144,11 +150,14 @@ class ServerSets(ABC):
 
     @abstractmethod
     def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
-        """Return the errant transactions: those of `suspects` that are in `before`, the server's
-        GTIDs preceding the relay's last transaction.
+        """Return the GTIDs in `suspects` that are errant transactions, because the server logged
+        them before the relay's last transaction and yet the relay never received them.
+
+        `before` holds the GTIDs that precede that transaction in the server's binary log.
         """
 
-    # -- which transactions to compare --------------------------------------------------------
+    # The following methods select the transactions whose content is compared between the database
+    # server and the relay.
 
     @abstractmethod
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
@@ -163,8 +172,9 @@ class ServerSets(ABC):
 
     @abstractmethod
     def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
-        """Return the server's transactions in the relay's log whose numbers may hide earlier,
-        errant transactions.
+        """Return the first GTIDs that this server wrote among the relay's transactions. MariaDB
+        reports only the last sequence number of each server, so errant transactions before these
+        GTIDs are not visible in its GTID set.
         """
 
     @abstractmethod
@@ -172,8 +182,6 @@ class ServerSets(ABC):
         """Return the transactions in `executed` that the server wrote itself, judging by their
         GTIDs.
         """
-
-    # -- names --------------------------------------------------------------------------------
 
     @property
     @abstractmethod
